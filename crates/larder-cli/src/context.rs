@@ -245,27 +245,6 @@ impl CliContext {
             .collect())
     }
 
-    /// Returns the drives and folders that a file command applies to.
-    ///
-    /// Without `path`, the default is the current directory if it is in a mount, then the root of
-    /// the local drive, then the root of each mounted project.
-    ///
-    /// # Errors
-    /// Same as [`CliContext::resolve_all_on_device`].
-    pub fn resolve_folders(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
-        let current_dir = Path::new(".");
-        let is_in_mount =
-            || DriveTarget::resolve(current_dir).is_ok_and(|target| target.source.is_some());
-        if path.is_none() && is_in_mount() {
-            return Ok(vec![self.resolve(current_dir)?]);
-        }
-        let store = self.store()?;
-        if path.is_none() && self.projects_in(current_dir)?.is_empty() && is_set_up(&store.data) {
-            return Ok(vec![(store, Vec::new())]);
-        }
-        self.resolve_all_on_device(path)
-    }
-
     /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists
     /// locally or there is no drive.
     pub fn explain(&self, error: Error) -> Error {

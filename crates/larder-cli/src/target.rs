@@ -360,6 +360,14 @@ pub fn devices() -> Result<Vec<(PathBuf, PathBuf)>> {
     Ok(mounts)
 }
 
+/// Returns the source and local path of each mounted project, including those of local drives.
+///
+/// # Errors
+/// Errors from reading the mount table.
+pub fn mounted_projects() -> Result<Vec<(PathBuf, PathBuf)>> {
+    Ok(mount_table::list()?.iter().flat_map(projects_of).collect())
+}
+
 /// Returns the source and local path of each project that is mounted from a server.
 ///
 /// # Errors

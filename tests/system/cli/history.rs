@@ -149,6 +149,46 @@ fn a_removed_folder_is_restored_with_its_content() {
 }
 
 #[test]
+fn deleted_and_search_cover_all_projects_and_print_paths_that_work() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    for folder in ["home/Documents", "home/Documents/Taxes", "home/Music"] {
+        client.ok("MKCOL", &format!("/dav/{folder}"), &[], b"");
+    }
+    let files = [
+        "home/Documents/Taxes/diary",
+        "home/Music/diary",
+        "private/diary",
+    ];
+    for file in files {
+        client.ok("PUT", &format!("/dav/{file}"), &[], b"text");
+    }
+
+    let paths = |arguments: &[&str]| {
+        let output = env.run(arguments, 60).ok().stdout;
+        let words = output
+            .split_whitespace()
+            .filter(|word| word.ends_with("diary"));
+        let mut paths: Vec<String> = words.map(str::to_owned).collect();
+        paths.sort();
+        paths
+    };
+    assert_eq!(paths(&["search", "diary"]), files);
+    assert_eq!(paths(&["search", "diary", "home/Documents"]), files[..1]);
+
+    for file in files {
+        client.ok("DELETE", &format!("/dav/{file}"), &[], b"");
+    }
+    assert_eq!(paths(&["deleted", "home/Documents"]), files[..1]);
+    assert_eq!(paths(&["deleted"]), files);
+    for file in files {
+        assert_eq!(paths(&["restore", file]), [file]);
+    }
+    assert!(paths(&["deleted"]).is_empty());
+}
+
+#[test]
 fn a_restore_says_where_to_find_the_files_that_it_left_out() {
     let env = TestEnv::new();
     let server = env.start();
@@ -386,7 +426,7 @@ fn a_path_may_begin_with_its_project() {
 
     let deleted = env.run(&["deleted", "photos"], 60).ok();
     assert!(
-        deleted.stdout.contains("file  admin  beach.jpg"),
+        deleted.stdout.contains("file  admin  photos/beach.jpg"),
         "{deleted}"
     );
     env.run(&["restore", "photos/beach.jpg"], 60).ok();

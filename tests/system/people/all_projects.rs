@@ -216,8 +216,9 @@ fn device_commands_cover_all_projects() {
         .run(&["push", &dir, "--wait"], TIMEOUT_SECS)
         .ok();
     fs::remove_file(team.file("photos/f")).expect("the file is deleted");
+    let line_end = format!(" {}\n", team.file("photos/f").display());
     assert!(
-        eventually(|| deleted().stdout.contains(" f\n")),
+        eventually(|| deleted().stdout.contains(&line_end)),
         "{}",
         deleted()
     );

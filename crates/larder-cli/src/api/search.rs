@@ -1,6 +1,7 @@
-//! `larder search`: searches a project for files and folders by name.
+//! `larder search`: searches for files and folders by name.
 
 use super::api_server::{ApiObject, ServerOption};
+use super::folders::{self, NamedFolder};
 use crate::context::CliContext;
 use crate::output::{Table, size};
 use crate::project_path::ProjectPath;
@@ -10,22 +11,29 @@ use larder_core::{Error, Result};
 use larder_rest_proto::{FileEntry, FileType};
 use larder_system::time::to_local;
 use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Search a project for files and folders by name
+/// The number of matches to request at a time. Those outside the folder are dropped.
+const BATCH_SIZE: usize = 1000;
+
+/// Search for files and folders by name
 #[derive(Args, Debug)]
 pub struct SearchArgs {
     #[command(flatten)]
     server: ServerOption,
     /// Text to look for in names, ignoring case and accents
     text: String,
-    /// Project name, ID or mount point
-    #[arg(default_value = "home")]
-    project: String,
+    /// Folder to search, in a mount or as a project path such as photos/2026 [default: all your
+    /// projects]
+    path: Option<PathBuf>,
     /// Maximum number of results
     #[arg(long, value_name = "N", default_value_t = 1000)]
     limit: usize,
 }
+
+/// A match, and its path as it is printed.
+type Match = (String, ApiObject<FileEntry>);
 
 impl SearchArgs {
     /// Lists the matching files and folders.
@@ -33,48 +41,70 @@ impl SearchArgs {
     /// # Errors
     /// `Invalid` for a limit of 0; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self {
-            server,
-            text,
-            project,
-            limit,
-        } = self;
         // An empty list would wrongly suggest that nothing matched.
-        if limit == 0 {
+        if self.limit == 0 {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
 
-        let project_path = ProjectPath::parse(&project)?;
-        let server = server.find_for(context, &project_path)?;
-        let path = format!(
-            "{}/search?q={}",
-            server.project_api_path(&project_path.project)?,
-            encoded(&text)
-        );
-        // Request one extra result to find out whether there are more.
-        let mut files: Vec<ApiObject<FileEntry>> =
-            server.list_up_to(&path, limit.saturating_add(1))?;
-        let has_more = files.len() > limit;
-        files.truncate(limit);
+        let mut matches = Vec::new();
+        for folder in folders::expand(context, &self.server, self.path.as_deref())? {
+            self.search(context, &folder, &mut matches)?;
+        }
+        let has_more = matches.len() > self.limit;
+        matches.truncate(self.limit);
 
+        let files: Vec<_> = matches.iter().map(|(_, file)| file).collect();
         let found = json!({ "files": files, "more": has_more });
-        context.show(&found, |_: Value| format_results(&files, has_more))?;
+        context.show(&found, |_: Value| format_results(&matches, has_more))?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Adds the matches in one folder, until there are more than the limit.
+    fn search(
+        &self,
+        context: &CliContext,
+        argument: &Path,
+        matches: &mut Vec<Match>,
+    ) -> Result<()> {
+        let parsed = ProjectPath::parse(&argument.to_string_lossy())?;
+        let folder = NamedFolder {
+            argument,
+            path: &parsed.path,
+        };
+        let server = self.server.find_for(context, &parsed)?;
+        let project = server.project_api_path(&parsed.project)?;
+        let request = format!("{project}/search?q={}", encoded(&self.text));
+
+        let mut after = None;
+        while matches.len() <= self.limit {
+            let page = server.page::<ApiObject<FileEntry>>(&request, after, BATCH_SIZE)?;
+            for mut file in page.items {
+                if folder.contains(&file.entry.path) {
+                    file.fields.insert("project".into(), json!(parsed.project));
+                    matches.push((folder.pasteable(&file.entry.path), file));
+                }
+            }
+            after = page.next_cursor;
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
-fn format_results(files: &[ApiObject<FileEntry>], has_more: bool) -> String {
-    if files.is_empty() {
+fn format_results(matches: &[Match], has_more: bool) -> String {
+    if matches.is_empty() {
         return "No matching files or folders\n".to_owned();
     }
 
     let mut table = Table::new(["Path", "Size", "Changed"]);
-    for file in files.iter().map(|file| &file.entry) {
+    for (path, ApiObject { entry: file, .. }) in matches {
         let modified = to_local(&file.modified_at);
         if file.kind == FileType::Folder {
-            table.add([format!("{}/", file.path), "-".to_owned(), modified]);
+            table.add([format!("{path}/"), "-".to_owned(), modified]);
         } else {
-            table.add([file.path.clone(), size(file.size), modified]);
+            table.add([path.clone(), size(file.size), modified]);
         }
     }
 
@@ -92,11 +122,10 @@ mod tests {
 
     #[test]
     fn rejects_a_limit_of_zero() {
-        let project = "home".to_owned();
         let search = SearchArgs {
             server: ServerOption::default(),
             text: "a".to_owned(),
-            project,
+            path: None,
             limit: 0,
         };
         let rejected = search
@@ -113,6 +142,10 @@ mod tests {
         ]);
         let found: Vec<ApiObject<FileEntry>> =
             serde_json::from_value(found).expect("the list is valid");
+        let found: Vec<Match> = found
+            .into_iter()
+            .map(|file| (file.entry.path.clone(), file))
+            .collect();
         assert_eq!(
             format_results(&found, true),
             "Path              Size  Changed\n\

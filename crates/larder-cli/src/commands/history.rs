@@ -4,7 +4,8 @@
 //! which is on the server. A device falls back to the part that it has seen only if its server is
 //! unreachable or does not know the path.
 
-use crate::api::api_server::{ApiServer, ServerOption};
+use crate::api::api_server::{ApiObject, ApiServer, ServerOption};
+use crate::api::folders::{self, NamedFolder};
 use crate::api::undo::format_problems;
 use crate::context::CliContext;
 use crate::output::{self, Table, count, size};
@@ -21,12 +22,11 @@ use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
 use larder_device::project_url::ProjectUrl;
 use larder_drive::Clock;
 use larder_rest_proto::{
-    DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore,
+    DeletedFile, FileType, FileVersion, ListPage, PurgedVersions, RestoredFile, VersionToRestore,
 };
 use larder_services::HOME;
 use larder_system::data_directory::is_device;
 use larder_system::time::{self, to_local};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -68,8 +68,7 @@ pub struct VersionsArgs {
 /// List deleted files and folders that can be restored
 #[derive(Args, Debug)]
 pub struct DeletedArgs {
-    /// Folder to list, which may itself be deleted [default: the current directory if it is in a
-    /// mount, or else the root of the local drive or of each mounted project]
+    /// Folder to list with its subfolders, which may itself be deleted [default: all your projects]
     path: Option<PathBuf>,
     /// Maximum number of entries
     #[arg(long, value_name = "N", default_value_t = 1000)]
@@ -105,13 +104,8 @@ pub struct RestoreArgs {
     to: Option<PathBuf>,
 }
 
-/// One page of a folder's deleted entries.
-#[derive(Deserialize)]
-struct DeletedPage {
-    path: String,
-    deleted: Vec<DeletedFile>,
-    next: Option<String>,
-}
+/// A deleted entry, and its path as it is printed.
+type Deletion = (String, ApiObject<DeletedFile>);
 
 /// A path, together with the server that holds its history.
 struct PathHistory {
@@ -156,15 +150,7 @@ impl DeletedArgs {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
 
-        let path = self.path.as_deref();
-        if let Some(path) = path
-            && let Some(history) = PathHistory::in_project(context, path)?
-        {
-            self.list(context, &history, "")?;
-            return Ok(ExitCode::SUCCESS);
-        }
-
-        let folders = context.resolve_folders(path)?;
+        let folders = self.folders(context)?;
         let has_several = folders.len() > 1;
         if has_several && self.after.is_some() {
             return Err(Error::invalid(
@@ -172,34 +158,85 @@ impl DeletedArgs {
             ));
         }
 
-        let mounts = target::mounted().unwrap_or_default();
-        target::for_each_drive(folders, |(store, path)| {
-            let title = match mounts.iter().find(|(data, _)| *data == store.source()) {
-                Some((_, dir)) if has_several => format!("{}:\n", dir.display()),
-                _ => String::new(),
+        let mut deletions = Vec::new();
+        let mut next = None;
+        let mut more = String::new();
+        // A project that fails must not hide the files of the others.
+        let outcome = target::for_each_drive(folders, |argument| {
+            let history = PathHistory::find(context, &argument)?;
+            let folder = NamedFolder {
+                argument: &argument,
+                path: &history.path,
             };
-            self.list(context, &PathHistory::in_drive(store, path)?, &title)
-        })?;
-        Ok(ExitCode::SUCCESS)
+            let page = self.list(context, &history)?;
+            for mut file in page.items {
+                file.fields
+                    .insert("listed_in".into(), json!(argument.to_string_lossy()));
+                deletions.push((folder.pasteable(&file.entry.path), file));
+            }
+            if let Some(cursor) = page.next_cursor {
+                let folder = folder.pasteable(&history.path);
+                more += &format!("\nFor more, run `larder deleted {folder} --after {cursor}`\n");
+                next = Some(cursor);
+            }
+            Ok(())
+        });
+        if outcome.is_err() && deletions.is_empty() {
+            return outcome.map(|()| ExitCode::FAILURE);
+        }
+
+        if has_several {
+            deletions.sort_by(|(_, a), (_, b)| b.entry.deleted_at.cmp(&a.entry.deleted_at));
+        }
+        let files: Vec<_> = deletions.iter().map(|(_, file)| file).collect();
+        let response = json!({ "deleted": files, "next": next });
+        context.show(&response, |_: Value| format_deleted(&deletions) + &more)?;
+        outcome.map(|()| ExitCode::SUCCESS)
     }
 
-    fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
+    /// Returns the folders to list, each within one project.
+    fn folders(&self, context: &CliContext) -> Result<Vec<PathBuf>> {
+        let expanded = folders::expand(context, &ServerOption::default(), self.path.as_deref());
+        if expanded.as_ref().is_ok_and(|folders| !folders.is_empty()) {
+            return expanded;
+        }
+
+        // Mounts have a history even if their server is unreachable, or belongs to another user.
+        let mounted = target::mounted_projects()?;
+        if self.path.is_none() && context.options.data.is_none() && !mounted.is_empty() {
+            return Ok(mounted.into_iter().map(|(_, dir)| dir).collect());
+        }
+        // A drive that has never been served has no users, and only the project `home`.
+        expanded.map(|_| vec!["/".into()])
+    }
+
+    /// Returns a page of what was deleted at or below `folder`, or else of what the deleted `folder`
+    /// contained.
+    fn list(
+        &self,
+        context: &CliContext,
+        folder: &PathHistory,
+    ) -> Result<ListPage<ApiObject<DeletedFile>>> {
         let source = if self.after.is_some() {
             Source::Server
         } else {
             Source::Any
         };
-        let page = folder.request(context, source, |server, api_path| {
-            let list_path = format!("{api_path}/trash?path={}", encoded(&folder.path));
-            server.page::<Value>(&list_path, self.after.clone(), self.limit)
-        })?;
-        let response = json!({
-            "path": output::path(&folder.path),
-            "deleted": page.items,
-            "next": page.next_cursor,
-        });
-        context.show(&response, |page| {
-            format!("{title}{}", format_deleted(&page))
+        folder.request(context, source, |server, api_path| {
+            let contents = format!("{api_path}/trash?path={}", encoded(&folder.path));
+            let below = format!("{contents}&recursive=true");
+
+            let is_folder_itself = |file: &DeletedFile| {
+                file.kind == FileType::Folder
+                    && file.path.trim_matches('/') == folder.path.trim_matches('/')
+            };
+            let newest: Vec<DeletedFile> = server.list_up_to(&below, 1)?;
+            let request = if newest.iter().all(is_folder_itself) {
+                contents
+            } else {
+                below
+            };
+            server.page(&request, self.after.clone(), self.limit)
         })
     }
 }
@@ -213,8 +250,8 @@ impl RestoreArgs {
             None => None,
         };
         let history = PathHistory::find(context, &self.path)?;
-        let to = match self.to {
-            Some(to) => Some(history.resolve_in_same_project(&self.path, &to)?),
+        let to = match &self.to {
+            Some(to) => Some(history.resolve_in_same_project(&self.path, to)?),
             None => None,
         };
 
@@ -248,7 +285,8 @@ impl RestoreArgs {
         })?;
 
         let restored: RestoredFile = client::decode(&response)?;
-        context.print(format_restored(&restored).trim_end(), &response);
+        let path = self.to.unwrap_or(self.path);
+        context.print(format_restored(&path, &restored).trim_end(), &response);
 
         Ok(if restored.problem_count == 0 {
             ExitCode::SUCCESS
@@ -611,12 +649,12 @@ fn format_versions(versions: &[FileVersion], is_fallback: bool) -> String {
     )
 }
 
-fn format_deleted(page: &DeletedPage) -> String {
-    if page.deleted.is_empty() && page.next.is_none() {
-        return format!("No deleted files in {}\n", escape::line(&page.path));
+fn format_deleted(deletions: &[Deletion]) -> String {
+    if deletions.is_empty() {
+        return "No deleted files\n".to_owned();
     }
-    let mut table = Table::new(["Deleted", "Size", "Kind", "By", "Name"]);
-    for entry in &page.deleted {
+    let mut table = Table::new(["Deleted", "Size", "Kind", "By", "Path"]);
+    for (path, ApiObject { entry, .. }) in deletions {
         table.add([
             to_local(&entry.deleted_at),
             // A folder has no size here, because its contents are listed separately.
@@ -627,18 +665,14 @@ fn format_deleted(page: &DeletedPage) -> String {
             },
             entry.kind.as_str().to_owned(),
             entry.by.to_string(),
-            output::path(&entry.name).trim_start_matches('/').to_owned(),
+            path.clone(),
         ]);
     }
-    let more = page
-        .next
-        .as_ref()
-        .map(|next| format!("\nFor more entries, use --after {next}\n"));
-    format!("{table}{}", more.unwrap_or_default())
+    table.to_string()
 }
 
-fn format_restored(response: &RestoredFile) -> String {
-    let path = escape::line(&output::path(&response.file.path)).into_owned();
+fn format_restored(path: &Path, response: &RestoredFile) -> String {
+    let path = escape::line(&path.to_string_lossy()).into_owned();
     let RestoredFile {
         restored,
         reverted,

@@ -3,11 +3,11 @@
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
-use super::trash::{self, DeletionDescriber};
+use super::trash;
 use super::undo::describe_problems;
 use super::{actor, open_project, parse_path, past};
 use crate::call::ApiCall;
-use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest, invalid_cursor};
+use crate::page::{MAX_PAGE_TEXT_BYTES, invalid_cursor};
 use crate::parameters::Parameter;
 use crate::parameters::ParameterFormat::{Flag, OneOf, Text, Time};
 use crate::reply::{HandlerResult, Reply};
@@ -63,20 +63,29 @@ pub(crate) struct DeletionsToRestore {
 /// it.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
-    if query.flag("recursive")? {
-        return list_recursive(call, &query);
+    if !query.flag("recursive")?
+        && let Some(name) = query.names().find(|name| RECURSIVE_ONLY.contains(name))
+    {
+        return Err(Failure::invalid(name, "requires `recursive`"));
     }
-    match query.names().find(|name| RECURSIVE_ONLY.contains(name)) {
-        Some(name) => Err(Failure::invalid(name, "requires `recursive`")),
-        None => trash::list(&DriveCall::in_project(
-            call,
-            &open_project(call, ProjectAction::Read)?,
-        )?),
+    let handle = open_project(call, ProjectAction::Read)?;
+    list_on_drive(&DriveCall::in_project(call, &handle)?)
+}
+
+/// Like [`list`]. A device knows too little of the history for a recursive list, and another user of
+/// a mount may not be allowed to read the subfolders, so both get only the folder itself.
+pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
+    let query = Query::from_uri(call.uri)?;
+    let can_recurse = call.mount_user.is_none() && call.drive.catalog().outbox().is_none();
+    if query.flag("recursive")? && can_recurse {
+        list_recursive(call, &query)
+    } else {
+        trash::list(call)
     }
 }
 
 /// Lists what was deleted at or under the path in the query, newest first.
-fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
+fn list_recursive(call: &DriveCall<'_>, query: &Query<'_>) -> HandlerResult {
     let folder_text = query.text("path")?.unwrap_or_default();
     if query.text("sort")?.is_some_and(|sort| sort != "deleted_at") {
         return Err(Failure::invalid("sort", "expected deleted_at"));
@@ -89,10 +98,9 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
         until: past::parse_time(query, "until")?,
     };
 
-    let handle = open_project(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletionMatch>> {
         let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
-        let items = handle
+        let items = call
             .drive
             .history()
             .newest_deleted(&filter, before, limit)?;
@@ -106,11 +114,11 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
         Ok(RecordPage { items, next })
     };
 
-    let describer = DeletionDescriber::new(&call.services, &handle, call.require_caller()?)?;
-    let to_entry = |found: DeletionMatch| describer.file(&found.path, &found.entry, found.author);
+    let describe = trash::describer(call)?;
+    let to_entry = |found: DeletionMatch| describe(&found.path, &found.entry, found.author);
     // Allow extra bytes per entry, because the listed paths are longer than the folder's own path.
     let max_entries = MAX_PAGE_TEXT_BYTES / (folder_text.len() + 2 * ENTRY_BYTES);
-    PageRequest::from_call(call, &format!("{filter:?}"))?
+    call.page_request(&format!("{filter:?}"))?
         .at_most(max_entries)
         .single_read()
         .fill(read, to_entry)

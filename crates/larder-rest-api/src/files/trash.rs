@@ -105,6 +105,22 @@ impl<'a> DeletionDescriber<'a> {
     }
 }
 
+/// Returns a function that describes a deleted file as fully as the kind of `call` allows.
+pub(super) fn describer<'a>(
+    call: &DriveCall<'a>,
+) -> Result<impl Fn(&DrivePath, &DeletedEntry, Author) -> Result<DeletedFile> + use<'a>> {
+    let describer = match call.member {
+        Some((services, handle, caller)) => Some(DeletionDescriber::new(services, handle, caller)?),
+        None => None,
+    };
+    Ok(
+        move |path: &DrivePath, entry: &DeletedEntry, author| match &describer {
+            Some(describer) => describer.file(path, entry, author),
+            None => Ok(deleted_file(path, entry, author)),
+        },
+    )
+}
+
 /// Lists what was deleted from the folder in the query.
 pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
     let path_text = Query::from_uri(call.uri)?.text("path")?.unwrap_or_default();
@@ -128,18 +144,10 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
         })
     };
 
-    let describer = match call.member {
-        Some((services, handle, caller)) => Some(DeletionDescriber::new(services, handle, caller)?),
-        None => None,
-    };
+    let describe = describer(call)?;
     let to_entry = |entry: DeletedEntry| {
-        let history = call.drive.history();
-        let author = history.author_at(entry.deletion.at)?;
-        let path = path.join(entry.deletion.name.clone());
-        match &describer {
-            Some(describer) => describer.file(&path, &entry, author),
-            None => Ok(deleted_file(&path, &entry, author)),
-        }
+        let author = call.drive.history().author_at(entry.deletion.at)?;
+        describe(&path.join(entry.deletion.name.clone()), &entry, author)
     };
 
     call.page_request(&path_text)?

@@ -24,7 +24,7 @@ pub(super) const LIST_DELETED: Endpoint = Endpoint::new(
 .summary("Lists the files deleted from a folder, by name, or from the whole project, newest first.")
 .query(&bulk_restore::PARAMETERS)
 .lists::<DeletedFile>()
-.on_drive(trash::list);
+.on_drive(bulk_restore::list_on_drive);
 pub(super) const RESTORE_MANY: Endpoint = Endpoint::new(
     "POST",
     "/api/projects/{project}/trash/restore",
