@@ -259,7 +259,7 @@ def _copy_links(paths, for_each):
         for path in filter(mounts.is_project_root, missing):
             question += "\n" + text("link.whole-project", name=_name(path))
         dialogs.ask(question, ["create"])
-        links |= for_each(lambda path: _share(path, "create", "--yes", f"--expires={LINK_DAYS}d"), missing)
+        links |= for_each(lambda path: _share(path, "add", "--yes", f"--expires={LINK_DAYS}d"), missing)
 
     if found := [link for link in links.values() if link]:
         message = text("link.copied")
@@ -365,7 +365,7 @@ def _has_stray_files(folder):
 
 def _block(program):
     dialogs.ask(text("block", program=program, quoted=shlex.quote(program)), ["block"])
-    command.run("block", "--", program)
+    command.run("block", "add", "--", program)
 
 
 # The actions on a file or folder in a mount, except for "link" and "resolve".

@@ -275,10 +275,10 @@ class BlockedPrograms(Gtk.Expander):
         self.reload()
 
     def reload(self):
-        command.Stream(["block"], self._show, lambda: None)
+        command.Stream(["block", "list"], self._show, lambda: None)
 
     def _unblock(self, name):
-        command.Stream(["unblock", "--", name], self._show, self.reload)
+        command.Stream(["block", "remove", "--", name], self._show, self.reload)
 
     def _show(self, report):
         if report["blocked"] == self._names:

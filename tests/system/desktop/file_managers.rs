@@ -185,7 +185,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     desktop.wait_for_output("cat opened", "/p/home/docs?open=zebra.txt\n");
 
     desktop.sh("larder limit --down 8KiB/s");
-    choose("Keep on this device");
+    choose("Pin for offline use");
     desktop.wait_for_output("larder status $D/docs", "zebra");
     choose("Pause transfer");
     desktop.wait_for_output("larder status $D/docs | grep -c '%.*paused'", "2");
@@ -198,7 +198,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     choose("Copy link");
     desktop.wait_for_text("Anyone");
     assert_eq!(desktop.sh("larder share list --json"), "[]");
-    desktop.click("Create link");
+    desktop.click("Add link");
     desktop.answer("stolen", PASSWORD);
     desktop.wait_for_text("Valid");
     desktop.wait_for_text("only works");

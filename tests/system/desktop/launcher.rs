@@ -12,8 +12,9 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     desktop.put("letter.txt", b"dear");
     desktop.cause_conflict("letter.txt");
     desktop.world.disconnect();
-    desktop
-        .sh("head -c 4M /dev/urandom >$D/holiday.mkv; larder block aardvark; larder umount Larder");
+    desktop.sh(
+        "head -c 4M /dev/urandom >$D/holiday.mkv; larder block add aardvark; larder umount Larder",
+    );
 
     desktop.spawn(LAUNCH);
     for text in ["holiday", "Conflict", "waiting"] {
@@ -27,7 +28,7 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     let (x, y) = desktop.wait_for_text("aardvark");
     desktop.sh(&format!("xdotool mousemove {} {y} click 1", x + 350));
     desktop.wait_until("the program to be unblocked", || {
-        !desktop.sh("larder block").contains("aardvark")
+        !desktop.sh("larder block list").contains("aardvark")
     });
 
     desktop.click("Pause");

@@ -97,9 +97,9 @@ pub fn why(project: &OpenProject<'_>, path: &DrivePath) -> Result<WhyResponse> {
 /// Returns the user-facing label for a placement.
 fn placement_label(decision: Decision) -> &'static str {
     match decision.placement {
-        Placement::Pinned => "Always keep on this device",
-        Placement::OnDemand => "Fetched when it is opened",
-        Placement::Excluded => "Not shown on this device",
+        Placement::Pinned => "Pinned on this device",
+        Placement::OnDemand => "Online only",
+        Placement::Excluded => "Excluded on this device",
     }
 }
 
