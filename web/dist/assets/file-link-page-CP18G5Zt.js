@@ -1,1 +1,0 @@
-import{Tn as e,jn as t,mr as n}from"./index-DKCxS7xr.js";function r(){return n(()=>location.replace(`${e}/index.php/f/${encodeURIComponent(t().segments[1]??`0`)}`)),null}export{r as default};
