@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Prints a project's events, one per line. If interrupted, run the same command again to resume:
 
-    export LARDER_TOKEN=...    # from: larder access create
+    export LARDER_TOKEN=...    # from: larder access add
+    export SSL_CERT_FILE=...   # with the default certificate, a copy of the server's tls-cert.pem
     examples/events.py https://HOST:4918 PROJECT CURSOR_FILE
 
 Requires only the Python standard library. docs/guide/api.md describes the events.
@@ -10,6 +11,7 @@ Requires only the Python standard library. docs/guide/api.md describes the event
 import http.client
 import json
 import os
+import ssl
 import sys
 import time
 import urllib.error
@@ -31,6 +33,12 @@ def read(url, cursor):
         return json.load(response)
 
 
+def exit_if_untrusted(error):
+    """Exits if the error is about the server's certificate, because a retry would not help."""
+    if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
+        sys.exit(f"{error.reason}: set SSL_CERT_FILE to a copy of the server's tls-cert.pem")
+
+
 def save(path, cursor):
     """Replaces the file atomically, so that an interruption leaves either the old cursor or the new one."""
     with open(path + ".new", "w", encoding="ascii") as file:
@@ -48,6 +56,7 @@ def main(server, project, path):
         try:
             page = read(url, cursor)
         except (OSError, http.client.HTTPException) as error:
+            exit_if_untrusted(error)
             status = error.code if isinstance(error, urllib.error.HTTPError) else None
             if status == CURSOR_EXPIRED and cursor:
                 print("events are missing: list the project again", file=sys.stderr)

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Prints a project's events as JSON. If interrupted, run the same command again to resume:
 #
-#   export LARDER_TOKEN=...    # from: larder access create
+#   export LARDER_TOKEN=...    # from: larder access add
+#   export SSL_CERT_FILE=...   # with the default certificate, a copy of the server's tls-cert.pem
 #   examples/events.sh https://HOST:4918 PROJECT CURSOR_FILE
 #
 # Requires only curl. docs/guide/api.md describes the events.
 set -euo pipefail
 if [ $# -ne 3 ] || [ -z "${LARDER_TOKEN:-}" ]; then
-    sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
+    sed -n '2,8s/^# \{0,1\}//p' "$0" >&2
     exit 2
 fi
 # The project name must be URL-encoded, for example Our%20photos.
@@ -17,8 +18,13 @@ cursor=
 while true; do
     # Keep the token off the command line, where other users on this machine could see it.
     response=$(curl --silent --show-error --max-time 60 --write-out '\n%{http_code}' \
+        ${SSL_CERT_FILE:+--cacert "$SSL_CERT_FILE"} \
         --config <(printf 'header = "Authorization: Bearer %s"\n' "$LARDER_TOKEN") \
-        "$url${cursor:+?since=$cursor}") || response=${response/%2??/000}
+        "$url${cursor:+?since=$cursor}") || {
+        # Status 60 means that the certificate is not trusted, so a retry would not help.
+        [ $? -ne 60 ] || { echo "set SSL_CERT_FILE to a copy of the server's tls-cert.pem" >&2 && exit 1; }
+        response=${response/%2??/000}
+    }
     status=${response##*$'\n'}
     response=${response%$'\n'*}
     case $status in

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Uploads a file in chunks. If interrupted, run the same command again to send only the missing chunks:
 
-    export LARDER_TOKEN=...    # from: larder access create --scope write
+    export LARDER_TOKEN=...    # from: larder access add --scope write
+    export SSL_CERT_FILE=...   # with the default certificate, a copy of the server's tls-cert.pem
     examples/upload.py https://HOST:4918 FILE PROJECT[/FOLDER]
 
 Requires only the Python standard library. docs/guide/api.md describes the requests.
@@ -12,6 +13,7 @@ import hashlib
 import http.client
 import json
 import os
+import ssl
 import sys
 import time
 import urllib.error
@@ -28,8 +30,13 @@ def call(method, url, body, **headers):
         headers["Content-Type"] = "application/json"
     headers["Authorization"] = "Bearer " + os.environ["LARDER_TOKEN"]
     request = urllib.request.Request(url, body, headers, method=method)
-    with urllib.request.urlopen(request, timeout=60) as response:
-        return json.load(response)
+    try:
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return json.load(response)
+    except urllib.error.URLError as error:
+        if isinstance(error.reason, ssl.SSLCertVerificationError):
+            sys.exit(f"{error.reason}: set SSL_CERT_FILE to a copy of the server's tls-cert.pem")
+        raise
 
 
 def upload_request(path, stat, destination):

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Uploads a file in chunks. If interrupted, run the same command again to send only the missing chunks:
 #
-#   export LARDER_TOKEN=...    # from: larder access create --scope write
+#   export LARDER_TOKEN=...    # from: larder access add --scope write
+#   export SSL_CERT_FILE=...   # with the default certificate, a copy of the server's tls-cert.pem
 #   examples/upload.sh https://HOST:4918 FILE PROJECT[/FOLDER]
 #
 # Requires curl and openssl. docs/guide/api.md describes the requests.
 set -euo pipefail
 if [ $# -ne 3 ] || [ -z "${LARDER_TOKEN:-}" ]; then
-    sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
+    sed -n '2,8s/^# \{0,1\}//p' "$0" >&2
     exit 2
 fi
 server=$1 file=$2 project=${3%%/*} folder=${3#"${3%%/*}"}
@@ -23,9 +24,14 @@ send() {
         # Keep the token off the command line, where other users on this machine could see it. If the
         # connection drops, curl reports the last status it received, which is 100 during a large chunk.
         response=$(curl --silent --show-error --max-time 600 --write-out '\n%{http_code}' \
+            ${SSL_CERT_FILE:+--cacert "$SSL_CERT_FILE"} \
             --config <(printf 'header = "Authorization: Bearer %s"\n' "$LARDER_TOKEN") \
             --header "Content-Type: $media" --data-binary "$body" "$@" \
-            "$server/api/$path") || response=${response/%[12]??/000}
+            "$server/api/$path") || {
+            # Status 60 means that the certificate is not trusted, so a retry would not help.
+            [ $? -ne 60 ] || { echo "set SSL_CERT_FILE to a copy of the server's tls-cert.pem" >&2 && exit 1; }
+            response=${response/%[12]??/000}
+        }
         status=${response##*$'\n'}
         response=${response%$'\n'*}
         case $status in

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Focused file sync: makes a device fetch a file, and prints the progress until the file is complete.
 
-    export LARDER_TOKEN=...    # from: larder access create --scope admin
+    export LARDER_TOKEN=...    # from: larder access add --scope admin
+    export REQUESTS_CA_BUNDLE=...    # with the default certificate, a copy of the server's tls-cert.pem
     examples/specs/focused_sync.py https://HOST:4918 PROJECT DEVICE FILE_ID
 
 Requires `requests`. See docs/guide/compatibility.md.

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Focused file sync, quick reference: requests a file for a device, and controls the download interactively.
 
-    export LARDER_TOKEN=...    # from: larder access create --scope admin
+    export LARDER_TOKEN=...    # from: larder access add --scope admin
+    export REQUESTS_CA_BUNDLE=...    # with the default certificate, a copy of the server's tls-cert.pem
     examples/specs/focused_sync_controls.py https://HOST:4918 PROJECT DEVICE FILE_ID
 
 Type `pause`, `resume`, `cancel` or `request`, or an empty line to see the progress.

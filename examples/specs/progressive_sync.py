@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Progressive sync: uploads a file in chunks, selects its folder for a device, and schedules a daily sync.
 
-    export LARDER_TOKEN=...    # from: larder access create --scope admin
+    export LARDER_TOKEN=...    # from: larder access add --scope admin
+    export REQUESTS_CA_BUNDLE=...    # with the default certificate, a copy of the server's tls-cert.pem
     examples/specs/progressive_sync.py https://HOST:4918 DEVICE FILE /Videos
 
 Requires `requests`. See docs/guide/compatibility.md.

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Sync/transfer architecture: downloads a file from a project, reports the progress, and verifies the hash.
 
-    export LARDER_TOKEN=...    # from: larder access create
+    export LARDER_TOKEN=...    # from: larder access add
+    export REQUESTS_CA_BUNDLE=...    # with the default certificate, a copy of the server's tls-cert.pem
     examples/specs/project_download.py https://HOST:4918 PROJECT /documents/report.pdf SHA256 TARGET
 
 Prints the file's entry for the local manifest. Requires `requests`. See docs/guide/compatibility.md.

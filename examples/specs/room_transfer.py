@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Chunked file transfer: sends a file to another participant of a room, in chunks over the WebSocket.
 
+    export REQUESTS_CA_BUNDLE=...    # with the default certificate, a copy of the server's tls-cert.pem
     examples/specs/room_transfer.py https://HOST:4918 ROOM PROOF receive FILE [--binary]
     examples/specs/room_transfer.py https://HOST:4918 ROOM PROOF send FILE [--binary]
 

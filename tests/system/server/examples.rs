@@ -2,6 +2,7 @@
 
 use crate::support;
 use crate::support::process::{ok, run};
+use crate::support::server::{LineProcess, TestEnv, binary};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -19,6 +20,94 @@ fn example_path(name: &str) -> PathBuf {
         built.display()
     );
     built
+}
+
+fn script(name: &str) -> Command {
+    Command::new(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("examples")
+            .join(name),
+    )
+}
+
+#[test]
+fn the_tour_prints_the_transcript_of_the_readme() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3"]) {
+        return support::skip(&reason);
+    }
+    let bin_dir = Path::new(binary()).parent().expect("the path has a parent");
+    let path = format!(
+        "{}:{}",
+        bin_dir.display(),
+        support::setting("PATH").unwrap_or_default()
+    );
+    let mut tour = script("tour.sh");
+    tour.arg(support::free_port().to_string()).env("PATH", path);
+    let output = run(&mut tour, 2 * TIMEOUT_SECS).ok().stdout;
+
+    let readme = include_str!("../../../README.md");
+    let transcript = readme
+        .split("```")
+        .nth(1)
+        .expect("the README has a transcript");
+    for line in transcript.lines().skip(1) {
+        // Dates vary, and the README leaves out whatever it marks with an ellipsis.
+        let (line, _) = line.split_once("  #").unwrap_or((line, ""));
+        let (start, _) = line
+            .split_once(" Jan ")
+            .or(line.split_once('…'))
+            .unwrap_or((line, ""));
+        assert!(
+            output.contains(start.trim_end()),
+            "{line:?} is not in:\n{output}"
+        );
+    }
+}
+
+#[test]
+fn scripts_say_how_to_trust_the_default_certificate_and_then_work() {
+    if let Some(reason) = support::missing_requirement(false, &["python3", "curl", "openssl"]) {
+        return support::skip(&reason);
+    }
+    let env = TestEnv::new();
+    let port = support::free_port();
+    let listen = format!("127.0.0.1:{port}");
+    let up = [
+        "--json",
+        "up",
+        "--no-mount",
+        "--tls-self-signed",
+        "--listen",
+        &listen,
+    ];
+    let server = LineProcess::start(&mut env.command(&up));
+    server.line(TIMEOUT_SECS);
+    let created = env.json(&["access", "add", "--scope", "write"], TIMEOUT_SECS);
+    let token = created["token"].as_str().expect("there is a token");
+    let url = format!("https://{listen}");
+    let certificate = env.data_dir().join("tls-cert.pem");
+
+    for language in ["py", "sh"] {
+        let [file, cursor] = ["file", "cursor"].map(|name| env.path(&format!("{name}.{language}")));
+        std::fs::write(&file, language).expect("the file is written");
+        let mut upload = script(&format!("upload.{language}"));
+        upload.arg(&url).arg(&file).arg("home");
+        let mut events = script(&format!("events.{language}"));
+        events.args([&url, "home"]).arg(&cursor);
+
+        for command in [&mut upload, &mut events] {
+            let untrusted = run(command.env("LARDER_TOKEN", token), TIMEOUT_SECS);
+            assert!(untrusted.stderr.contains("SSL_CERT_FILE"), "{untrusted}");
+            command.env("SSL_CERT_FILE", &certificate);
+        }
+        let following = LineProcess::start(&mut events);
+        assert!(support::eventually(|| cursor.exists()));
+        run(&mut upload, TIMEOUT_SECS).ok();
+        while !following
+            .line(TIMEOUT_SECS)
+            .contains(&format!("file.{language}"))
+        {}
+    }
 }
 
 #[test]
