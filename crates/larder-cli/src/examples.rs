@@ -171,9 +171,13 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Save data on a mobile connection", "larder limit --metered"),
     (
         "Keep a backup program from downloading",
-        "larder block restic",
+        "larder block add restic",
     ),
-    ("Let the program download again", "larder unblock restic"),
+    ("List the blocked programs", "larder block list"),
+    (
+        "Let the program download again",
+        "larder block remove restic",
+    ),
     (
         "Add a user and print a generated password",
         "larder user add anna",
@@ -193,7 +197,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Remove the account of anna", "larder user remove anna"),
     (
         "Change your password and log out all your devices",
-        "larder password --revoke-devices",
+        "larder user password --revoke-devices",
     ),
     (
         "Create a project that anna owns",
@@ -238,36 +242,36 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "Share a folder for a week, with a password",
-        "larder share create photos/2026 --expires 7d --password",
+        "larder share add photos/2026 --expires 7d --password",
     ),
     (
         "Collect files from other people",
-        "larder share create photos/inbox --upload",
+        "larder share add photos/inbox --upload",
     ),
     (
         "List the links of the photos project",
         "larder share list photos",
     ),
     (
-        "Revoke a link by its ID",
-        "larder share revoke photos 5d20b9c4e8f71a36",
+        "Remove a link by its ID",
+        "larder share remove photos 5d20b9c4e8f71a36",
     ),
     (
         "Invite up to five viewers",
-        "larder invite create photos --role viewer --uses 5",
+        "larder project invite add photos --role viewer --uses 5",
     ),
     (
         "List the invitations to the photos project",
-        "larder invite list photos",
+        "larder project invite list photos",
     ),
     (
-        "Revoke an invitation by its ID",
-        "larder invite revoke photos 5d20b9c4e8f71a36",
+        "Remove an invitation by its ID",
+        "larder project invite remove photos 5d20b9c4e8f71a36",
     ),
-    ("Join a project", "larder invite accept LINK"),
+    ("Join a project", "larder project invite accept LINK"),
     (
         "Create a read-only password for rclone",
-        "larder access create rclone --scope read --expires 90d",
+        "larder access add rclone --scope read --expires 90d",
     ),
     (
         "List anna's devices and app passwords",
@@ -330,11 +334,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "Sync a folder every night",
-        "larder admin schedule create ~/Documents home/docs --at 03:00",
+        "larder admin schedule add ~/Documents home/docs --at 03:00",
     ),
     (
         "Test the backup every week",
-        "larder admin schedule create --task drill --every sunday",
+        "larder admin schedule add --task drill --every sunday",
     ),
     (
         "List the server's maintenance tasks",

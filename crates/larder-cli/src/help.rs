@@ -41,13 +41,9 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
             "resume",
             "limit",
             "block",
-            "unblock",
         ],
     ),
-    (
-        "Manage projects and access",
-        &["project", "password", "invite", "access"],
-    ),
+    ("Manage projects and access", &["project", "access"]),
     ("Back up", &["backup", "export"]),
     ("Advanced", &["admin"]),
 ];
@@ -342,7 +338,7 @@ mod tests {
         assert!(pages().iter().all(|page| !page.contains("keep_")));
         for command in [
             "sync a b --resolve",
-            "admin schedule create a b --resolve",
+            "admin schedule add a b --resolve",
             "mount a b --conflicts",
         ] {
             let line = format!("larder {command} keep-newest");
@@ -367,7 +363,7 @@ mod tests {
         let tried = [
             &["admin", "audit", "--after"][..],
             &["deleted", "--after"],
-            &["invite", "accept"],
+            &["project", "invite", "accept"],
         ];
         assert_eq!(
             found,

@@ -41,8 +41,6 @@ mod version_times;
 
 use api::audit::AuditArgs;
 use api::copy::CopyArgs;
-use api::invite::InviteArgs;
-use api::password::PasswordArgs;
 use api::project::ProjectArgs;
 use api::rooms::{ReceiveArgs, SendArgs};
 use api::search::SearchArgs;
@@ -55,7 +53,7 @@ use api::user::UserArgs;
 use backup::BackupCommand;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use commands::block::{BlockArgs, UnblockArgs};
+use commands::block::BlockCommand;
 use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
 use commands::desktop::DesktopArgs;
@@ -158,13 +156,12 @@ enum EverydayCommand {
     /// Resume paused transfers
     Resume(TransferSelection),
     Limit(LimitArgs),
-    Block(BlockArgs),
-    Unblock(UnblockArgs),
+    /// Keep programs from downloading files
+    #[command(subcommand)]
+    Block(BlockCommand),
     User(UserArgs),
-    Password(PasswordArgs),
     Project(ProjectArgs),
     Share(ShareArgs),
-    Invite(InviteArgs),
     Access(AccessArgs),
     /// Manage the backup of the drive
     #[command(subcommand)]
@@ -315,13 +312,10 @@ impl EverydayCommand {
             EverydayCommand::Pause(transfers) => transfers.run(context, FetchCommand::Pause),
             EverydayCommand::Resume(transfers) => transfers.run(context, FetchCommand::Resume),
             EverydayCommand::Limit(args) => args.run(context),
-            EverydayCommand::Block(args) => args.run(context),
-            EverydayCommand::Unblock(args) => args.run(context),
+            EverydayCommand::Block(command) => command.run(context),
             EverydayCommand::User(args) => args.run(context),
-            EverydayCommand::Password(args) => args.run(context),
             EverydayCommand::Project(args) => args.run(context),
             EverydayCommand::Share(args) => args.run(context),
-            EverydayCommand::Invite(args) => args.run(context),
             EverydayCommand::Access(args) => args.run(context),
             EverydayCommand::Backup(command) => command.run(context),
         }
@@ -371,7 +365,7 @@ mod tests {
 
     #[test]
     fn everyday_commands_are_not_under_admin() {
-        for command in ["logout https://host", "down", "password", "rules", "push"] {
+        for command in ["logout https://host", "down", "block list", "rules", "push"] {
             assert!(parse(&format!("larder {command}")).is_ok(), "{command}");
             assert!(
                 parse(&format!("larder admin {command}")).is_err(),

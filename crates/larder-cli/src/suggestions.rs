@@ -16,12 +16,13 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("deleted", &["trash"]),
     ("restore", &["undelete", "recover"]),
     ("share", &["link"]),
+    ("block", &["unblock"]),
+    ("user", &["password", "passwd"]),
+    ("project", &["invite"]),
     ("add", &["create", "new"]),
-    ("create", &["add", "new"]),
     ("list", &["ls", "show"]),
     ("change", &["edit", "update", "set", "rename"]),
     ("remove", &["delete", "del", "rm", "revoke"]),
-    ("revoke", &["delete", "del", "rm", "remove"]),
     ("run", &["now", "start"]),
     ("--version", &["version"]),
     (
@@ -92,7 +93,7 @@ fn tip(command: &Command, path: &str, word: &str) -> Option<String> {
 
     match path {
         "larder share" if !word.starts_with('-') => Some(format!(
-            "to create a share link, run `larder share create {word}`"
+            "to create a share link, run `larder share add {word}`"
         )),
         "larder backup" if word.contains('/') => Some(format!(
             "to start a backup, run `larder up --backup {word}`"
@@ -185,7 +186,7 @@ mod tests {
             ("scrub", "admin scrub"),
             ("version", "--version"),
             ("--json user create anna", "user add"),
-            ("share delete", "share revoke"),
+            ("share delete", "share remove"),
             ("up --port=8080", "up --listen"),
             ("up --lisen 8080", "up --listen"),
             ("up --data-dir x", "up --data"),
@@ -210,7 +211,7 @@ mod tests {
     #[test]
     fn guessed_ways_to_do_a_task_get_the_real_command() {
         for (line, meant) in [
-            ("share photos/2026", "share create photos/2026"),
+            ("share photos/2026", "share add photos/2026"),
             ("backup /mnt/usb", "up --backup /mnt/usb"),
             ("restart", "stop"),
         ] {

@@ -77,7 +77,7 @@ impl BlockedPrograms {
     pub fn unblock(&mut self, name: &str) -> Result<()> {
         if !self.names().iter().any(|blocked| blocked == name) {
             return Err(Error::not_found(format!("{name} is not blocked"))
-                .with_hint("list the blocked programs with `larder block`"));
+                .with_hint("list the blocked programs with `larder block list`"));
         }
 
         self.added.remove(name);

@@ -629,7 +629,7 @@ fn download_problem(download: &Download) -> Option<DeviceProblem> {
             DeviceProblemCode::BulkDownload,
             format!("{program} is downloading file after file"),
             format!(
-                "If you do not want that, run `larder block {}`.",
+                "If you do not want that, run `larder block add {}`.",
                 shell_quote(program)
             ),
         )
@@ -682,6 +682,9 @@ mod tests {
 
         assert_eq!(problem(2), None);
         let next_step = problem(500).expect("there is a problem").next_step;
-        assert!(next_step.contains("`larder block restic`"), "{next_step}");
+        assert!(
+            next_step.contains("`larder block add restic`"),
+            "{next_step}"
+        );
     }
 }

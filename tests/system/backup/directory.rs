@@ -510,7 +510,7 @@ fn share_link_serves_offloaded_files() {
     // Restart, so that no chunk is cached in memory.
     server.stop();
     let server = home.start();
-    let created = home.json(&["share", "create", "home/film"], TIMEOUT_SECS);
+    let created = home.json(&["share", "add", "home/film"], TIMEOUT_SECS);
     let (_, secret) = created["link"]
         .as_str()
         .and_then(|url| url.split_once("/s/"))

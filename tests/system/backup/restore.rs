@@ -284,7 +284,7 @@ fn drill_detects_corruption_in_the_bucket() {
     assert!(!home.data_dir().join("drill").exists());
 
     let schedule = home.json(
-        &["admin", "schedule", "create", "--task", "drill"],
+        &["admin", "schedule", "add", "--task", "drill"],
         TIMEOUT_SECS,
     );
     let run = [

@@ -60,7 +60,10 @@ fn links_work_on_another_machine() {
     let letter = env.path("letter").display().to_string();
     std::fs::write(&letter, "x").expect("the file is written");
     for options in [&["--json"][..], &["--json", "--server", LOOPBACK_URL]] {
-        for command in [&["share", "create", "--yes"][..], &["invite", "create"]] {
+        for command in [
+            &["share", "add", "--yes"][..],
+            &["project", "invite", "add"],
+        ] {
             let create = process::start(&mut larder(&[command, &["home"], options].concat()));
             fetch(&field(
                 &create.feed(PASSWORD.as_bytes()).finish(60).ok().stdout,

@@ -236,7 +236,7 @@ fn metrics_require_localhost_or_an_owner() {
     );
     assert_eq!(get_via_proxy("vic", vic, "/metrics").status, 403);
     assert_eq!(get_via_proxy("admin", PASSWORD, "/metrics").status, 200);
-    let created = env.json(&["access", "create", "prometheus"], 60);
+    let created = env.json(&["access", "add", "prometheus"], 60);
     let token = created["token"].as_str().expect("there is a password");
     assert_eq!(
         get_via_proxy("admin", token, "/metrics").status,

@@ -426,7 +426,7 @@ fn folder_commands_use_the_only_login_even_with_a_local_drive() {
     let server = env.start();
     let folder = env.path("notes").display().to_string();
     std::fs::create_dir(&folder).expect("the folder is created");
-    let create = ["admin", "schedule", "create", &folder, "home/notes"];
+    let create = ["admin", "schedule", "add", &folder, "home/notes"];
     let assert_rejected = |words: &[&str]| {
         for command in [
             &create[..],

@@ -27,7 +27,7 @@ fn commands_resolve_paths_in_a_mount_and_can_remount() {
     assert_eq!(read(), "first");
     // Commands that use the REST API infer the project from the mount.
     assert_eq!(
-        env.json(&["share", "create", &path_arg], 60)["path"],
+        env.json(&["share", "add", &path_arg], 60)["path"],
         "note.txt"
     );
 

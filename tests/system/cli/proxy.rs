@@ -199,7 +199,7 @@ fn links_start_with_the_public_url() {
     let env = behind_path_prefix();
     let server = env.start();
     server.client().ok("MKCOL", "/dav/home/photos/", &[], b"");
-    let created = env.json(&["share", "create", "home/photos", "--password"], 60);
+    let created = env.json(&["share", "add", "home/photos", "--password"], 60);
     let link = created["link"].as_str().expect("there is a link");
     let path = link
         .strip_prefix("https://drive.example")
@@ -223,7 +223,7 @@ fn links_start_with_the_public_url() {
     assert!(cookie.contains(&format!("; Path={path};")), "{cookie}");
 
     env.json(&["project", "add", "music"], 60);
-    let created = env.json(&["invite", "create", "music"], 60);
+    let created = env.json(&["project", "invite", "add", "music"], 60);
     let link = created["link"].as_str().expect("there is a link");
     assert!(
         link.starts_with("https://drive.example/drive/invite/"),
@@ -237,7 +237,7 @@ fn link_password_cookie_is_secure_over_https() {
     let env = TestEnv::new().with_args(&["--trusted-proxy", "127.0.0.0/8"]);
     let server = env.start();
     server.client().ok("MKCOL", "/dav/home/photos/", &[], b"");
-    let created = env.json(&["share", "create", "home/photos", "--password"], 60);
+    let created = env.json(&["share", "add", "home/photos", "--password"], 60);
     let link = created["link"].as_str().expect("there is a link");
     let path = &link[link.find("/s/").expect("the link has a path")..];
     let form = format!(

@@ -196,7 +196,7 @@ fn device_can_change_its_users_password() {
     env.log_in(server.address());
     let url = format!("http://{}", server.address());
     let change = |passwords: &str| {
-        let running = process::start(&mut env.command(&["password", &url]));
+        let running = process::start(&mut env.command(&["user", "password", "--server", &url]));
         running.feed(passwords.as_bytes()).finish(60)
     };
     let rejected = change("wrong\nmy own password\n");
@@ -383,12 +383,12 @@ fn share_list_covers_all_projects_that_the_user_can_edit() {
     env.run(&["user", "add", "ann"], 60).ok();
     env.run(&["project", "add", "trip"], 60).ok();
     for project in ["home", "trip"] {
-        let unconfirmed = env.run(&["share", "create", &format!("{project}/")], 60);
+        let unconfirmed = env.run(&["share", "add", &format!("{project}/")], 60);
         assert!(
             unconfirmed.code() != 0 && unconfirmed.stderr.contains("whole project"),
             "{unconfirmed}"
         );
-        env.run(&["share", "create", project, "--yes"], 60).ok();
+        env.run(&["share", "add", project, "--yes"], 60).ok();
     }
     let listed = env.run(&["share", "list"], 60).ok();
     assert!(

@@ -48,7 +48,7 @@ fn logging_in_at_a_new_address_keeps_the_cache_pins_and_unsent_changes() {
         assert!(fs::read(laptop.mount_point().join("film")).is_ok_and(|read| read == film));
         assert!(new_address.bytes_to_devices() < film.len() as u64 / 4);
 
-        let share = ["share", "create", &format!("{dir}/film")];
+        let share = ["share", "add", &format!("{dir}/film")];
         let link = process::start(&mut laptop.command(&share))
             .feed(PASSWORD.as_bytes())
             .finish(TIMEOUT_SECS);

@@ -117,7 +117,7 @@ fn blocking_a_program_ends_its_download() {
     let mut copy = Copy::start(&world);
     copy.pause(&world);
 
-    world.device.run(&["block", "cat"], 60).ok();
+    world.device.run(&["block", "add", "cat"], 60).ok();
     assert_eq!(copy.program.wait().expect("cat exits").code(), Some(1));
     assert!(world.wait_until_idle() < FILM_BYTES);
     world.shut_down(copy.device);

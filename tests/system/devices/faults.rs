@@ -366,7 +366,7 @@ fn changes_of_a_revoked_device_are_held_after_a_new_login() {
             .device
             .run(&[&["admin", "schedule"], arguments].concat(), 60)
     };
-    schedule(&["create", &folder_text, "home/synced", "--every", "change"]).ok();
+    schedule(&["add", &folder_text, "home/synced", "--every", "change"]).ok();
     let runs = || schedule(&["list", "--json"]);
     assert!(
         eventually(|| runs().stdout.contains("1 local change held")),

@@ -139,15 +139,15 @@ fn programs_are_blocked_and_unblocked_in_current_and_future_mounts() {
     };
     world.put("far", &world.random_bytes(MIB));
     let device = world.mount();
-    world.device.run(&["block", "sweeper"], 30).ok();
+    world.device.run(&["block", "add", "sweeper"], 30).ok();
     assert_eq!(cat(&world, "sweeper", "far").code(), 1);
 
     device.stop();
     let device = world.mount();
     assert_eq!(cat(&world, "sweeper", "far").code(), 1);
-    assert_eq!(world.device.run(&["unblock", "typo"], 30).code(), 1);
+    assert_eq!(world.device.run(&["block", "remove", "typo"], 30).code(), 1);
 
-    world.device.run(&["unblock", "updatedb"], 30).ok();
+    world.device.run(&["block", "remove", "updatedb"], 30).ok();
     cat(&world, "updatedb", "far").ok();
     assert_eq!(causes(&world, "")[0]["process"], "updatedb");
     world.shut_down(device);
@@ -161,7 +161,7 @@ fn blocking_does_not_affect_mounts_with_another_configuration() {
     world.put("far", &world.random_bytes(MIB));
     let device = world.mount();
 
-    TestEnv::new().run(&["block", "sweeper"], 30).ok();
+    TestEnv::new().run(&["block", "add", "sweeper"], 30).ok();
     cat(&world, "sweeper", "far").ok();
     world.shut_down(device);
 }

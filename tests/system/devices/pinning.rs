@@ -313,7 +313,7 @@ fn admin_why_names_the_excluding_rule() {
         (&"exclude Videos".into(), &MIB.into()),
         "{explanation}"
     );
-    assert_eq!(explanation["placement"], "Not shown on this device");
+    assert_eq!(explanation["placement"], "Excluded on this device");
     // Poll, because the command does not wait until the kernel has dropped the name from its cache,
     // which can take a while on a busy machine.
     let is_missing =

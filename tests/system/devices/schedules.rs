@@ -36,7 +36,7 @@ fn daily_task_runs_once_a_day_despite_clock_changes() {
     let at = far_time();
     let schedule = env.json(
         &[
-            "admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC",
+            "admin", "schedule", "add", "--task", "gc", "--at", &at, "--zone", "UTC",
         ],
         60,
     );
@@ -105,7 +105,7 @@ fn a_device_syncs_its_folders_on_schedule() {
         let local = device.path(folder).display().to_string();
         let remote = format!("home/{folder}");
         device.json(
-            &[&["admin", "schedule", "create", &local, &remote], times].concat(),
+            &[&["admin", "schedule", "add", &local, &remote], times].concat(),
             60,
         )
     };
@@ -179,7 +179,7 @@ fn scheduled_sync_covers_only_the_enabled_folders() {
         &[
             "admin",
             "schedule",
-            "create",
+            "add",
             &path,
             "home/work",
             "--zone",

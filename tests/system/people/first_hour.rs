@@ -272,8 +272,12 @@ fn commands_print_the_numbers_users_expect() {
     for command in ["pause", "resume"] {
         device.env.run(&[command], TIMEOUT_SECS).ok();
     }
-    for command in [["share", "list"], ["invite", "create"], ["invite", "list"]] {
-        world.server_env.run(&command, TIMEOUT_SECS).ok();
+    for command in [
+        &["share", "list"][..],
+        &["project", "invite", "add"],
+        &["project", "invite", "list"],
+    ] {
+        world.server_env.run(command, TIMEOUT_SECS).ok();
     }
     world.shut_down(vec![device]);
 }

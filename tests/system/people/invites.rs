@@ -24,7 +24,7 @@ fn browse(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: &str)
 fn create_invite(env: &TestEnv, options: &[&str]) -> String {
     env.json(&["project", "add", "photos"], TIMEOUT_SECS);
     let created = env.json(
-        &[&["invite", "create", "photos"], options].concat(),
+        &[&["project", "invite", "add", "photos"], options].concat(),
         TIMEOUT_SECS,
     );
     created["link"]
@@ -145,28 +145,28 @@ fn device_joins_through_an_invitation_link() {
     let added = env.json(&["user", "add", "anna"], TIMEOUT_SECS);
     let password = added["password"].as_str().expect("there is a password");
     let device = TestEnv::new();
-    let rejected = device.run(&["invite", "accept", &link], TIMEOUT_SECS);
+    let rejected = device.run(&["project", "invite", "accept", &link], TIMEOUT_SECS);
     assert!(
         rejected.code() == 1 && rejected.stderr.contains("larder login"),
         "{rejected}"
     );
     device.log_in_as(server.address(), ["anna", password]);
-    let joined = device.json(&["invite", "accept", &link], TIMEOUT_SECS);
+    let joined = device.json(&["project", "invite", "accept", &link], TIMEOUT_SECS);
     assert_eq!(
         (&joined["user"], &joined["role"]),
         (&json!("anna"), &json!("editor"))
     );
     assert_eq!(
-        device.json(&["invite", "accept", &link], TIMEOUT_SECS),
+        device.json(&["project", "invite", "accept", &link], TIMEOUT_SECS),
         joined,
         "accepting again changes nothing"
     );
 
     // The invitation was for one user, so it is used up. Create another one and revoke it.
-    let pending_invites = || env.json(&["invite", "list", "photos"], TIMEOUT_SECS);
+    let pending_invites = || env.json(&["project", "invite", "list", "photos"], TIMEOUT_SECS);
     assert_eq!(pending_invites(), json!([]));
     let created = env.json(
-        &["invite", "create", "photos", "--expires", "2h"],
+        &["project", "invite", "add", "photos", "--expires", "2h"],
         TIMEOUT_SECS,
     );
     let id = created["id"].as_str().expect("there is an id");
@@ -174,10 +174,10 @@ fn device_joins_through_an_invitation_link() {
         (&pending_invites()[0]["id"], &pending_invites()[0]["link"]),
         (&created["id"], &Value::Null)
     );
-    env.json(&["invite", "revoke", "photos", id], TIMEOUT_SECS);
+    env.json(&["project", "invite", "remove", "photos", id], TIMEOUT_SECS);
     assert_eq!(pending_invites(), json!([]));
     let link = created["link"].as_str().expect("there is a link");
-    let rejected = device.run(&["invite", "accept", link], TIMEOUT_SECS);
+    let rejected = device.run(&["project", "invite", "accept", link], TIMEOUT_SECS);
     assert!(
         rejected.code() == 1 && rejected.stderr.contains("no longer valid"),
         "{rejected}"

@@ -180,7 +180,7 @@ fn members_read_a_published_folder_from_its_owner() {
     );
 
     // Guests learn nothing about the device.
-    let created = server_env.json(&["share", "create", "home/shared"], 60);
+    let created = server_env.json(&["share", "add", "home/shared"], 60);
     let (_, secret) = created["link"]
         .as_str()
         .and_then(|url| url.split_once("/s/"))

@@ -215,7 +215,7 @@ fn device_login(
         .finish(60)
 }
 
-/// Runs `larder access create` on a device, with this password and extra arguments, to create an
+/// Runs `larder access add` on a device, with this password and extra arguments, to create an
 /// app password on the server.
 fn create_token_from_device(
     env: &TestEnv,
@@ -224,7 +224,7 @@ fn create_token_from_device(
     extra: &[&str],
 ) -> process::ProcessOutput {
     let url = format!("http://{}", server.address());
-    let arguments = [&["access", "create", "--server", &url], extra].concat();
+    let arguments = [&["access", "add", "--server", &url], extra].concat();
     process::start(&mut env.command(&arguments))
         .feed(password.as_bytes())
         .finish(60)
@@ -305,7 +305,7 @@ fn password_alone_is_not_enough_with_two_factor() {
             rejected.text()
         );
     }
-    let invite = env.json(&["invite", "create", "home"], 60);
+    let invite = env.json(&["project", "invite", "add", "home"], 60);
     let (_, secret) = invite["link"]
         .as_str()
         .and_then(|link| link.split_once("/invite/"))
@@ -333,7 +333,7 @@ fn password_alone_is_not_enough_with_two_factor() {
         .send("GET", "/api/me", &[("Larder-Code", codes[0])], b"")
         .expect("the server responds");
     assert_eq!(again.status, 401, "each code is accepted once");
-    let app_password = env.json(&["access", "create", "--user", "ann"], 60);
+    let app_password = env.json(&["access", "add", "--user", "ann"], 60);
     let app_password = app_password["token"].as_str().expect("there is a password");
     Client::new(server.address(), "ann", app_password).ok(
         "PROPFIND",
@@ -454,7 +454,7 @@ fn required_second_factor_leaves_a_password_nothing_but_enrollment() {
     assert_eq!(earlier_session.expect("the server responds").status, 401);
 
     // After a reset, she has to enroll again, but app passwords still work.
-    let app = env.json(&["access", "create", "--user", "ann"], 60);
+    let app = env.json(&["access", "add", "--user", "ann"], 60);
     let app_password = app["token"].as_str().expect("there is a password");
     env.run(&["user", "change", "ann", "--no-totp"], 60).ok();
     assert_must_enroll(ann.send("GET", "/dav/home/", &[], b""), "after a reset");
@@ -472,7 +472,7 @@ fn one_code_both_resets_a_password_and_revokes_devices() {
     let server = env.start();
     env.log_in(server.address());
     env.run(&["user", "add", "ann"], 60).ok();
-    env.run(&["access", "create", "--user", "ann"], 60).ok();
+    env.run(&["access", "add", "--user", "ann"], 60).ok();
     let mut admin = server.client();
     let confirm = first_code(&mut admin);
     let confirmed = admin
@@ -580,7 +580,7 @@ fn repeated_password_uses_are_recorded_once() {
     let server = env.start();
     let mut client = server.client();
     client.ok("PUT", "/dav/home/f.txt", &[], b"text");
-    let shared = env.json(&["share", "create", "home/f.txt", "--password"], 60);
+    let shared = env.json(&["share", "add", "home/f.txt", "--password"], 60);
     let (_, secret) = shared["link"]
         .as_str()
         .and_then(|link| link.split_once("/s/"))

@@ -171,10 +171,7 @@ fn a_viewer_can_set_favorites_but_no_other_property() {
         &json!({ "user": "vic", "role": "viewer" }),
     );
     server.client().ok("PUT", "/dav/photos/f", &[], b"seen");
-    let token = env.json(
-        &["access", "create", "backup", "--scope", "read"],
-        TIMEOUT_S,
-    );
+    let token = env.json(&["access", "add", "backup", "--scope", "read"], TIMEOUT_S);
     let reader = Client::new(
         server.address(),
         "admin",

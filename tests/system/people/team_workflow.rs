@@ -62,7 +62,7 @@ impl World {
             .ok("POST", "/api/projects", &[JSON], br#"{"name":"tools"}"#);
         for (role, [name, password]) in [("editor", EDITOR), ("viewer", VIEWER)] {
             let invited = server_env.json(
-                &["invite", "create", "tools", "--role", role],
+                &["project", "invite", "add", "tools", "--role", role],
                 timeout_secs(),
             );
             let accept = format!(

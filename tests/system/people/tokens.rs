@@ -12,10 +12,10 @@ const LOCK_BODY: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></locksco
 /// The page of the guide that lists the events of the audit log.
 const GUIDE: &str = include_str!("../../../docs/guide/access.md");
 
-/// Runs `larder access create` with these arguments.
+/// Runs `larder access add` with these arguments.
 #[track_caller]
 fn create(env: &TestEnv, arguments: &[&str]) -> Value {
-    env.json(&[&["access", "create"], arguments].concat(), 60)
+    env.json(&[&["access", "add"], arguments].concat(), 60)
 }
 
 #[track_caller]
@@ -222,11 +222,11 @@ fn app_passwords_and_devices_are_listed_and_renamed() {
     );
 
     for (arguments, code) in [
-        (&["create", "--user", "eve"][..], 1),
-        (&["create", "--scope", "all"], 2),
-        (&["create", "--expires", "2020-01-01"], 2),
-        (&["create", "--expires", "sometime"], 2),
-        (&["create", "a/b"], 2),
+        (&["add", "--user", "eve"][..], 1),
+        (&["add", "--scope", "all"], 2),
+        (&["add", "--expires", "2020-01-01"], 2),
+        (&["add", "--expires", "sometime"], 2),
+        (&["add", "a/b"], 2),
         (&["list", "--user", "eve"], 1),
         (&["rename", "0123456789abcdef", "x"], 1),
         (&["remove", "0123456789abcdef"], 1),

@@ -140,7 +140,7 @@ fn the_examples_miss_no_event_after_a_kill() {
     }
     let env = TestEnv::new();
     let server = env.start();
-    let created = env.json(&["access", "create"], 60);
+    let created = env.json(&["access", "add"], 60);
     let token = created["token"].as_str().expect("there is a token");
     let url = format!("http://{}", server.address());
     let mut client = server.client();

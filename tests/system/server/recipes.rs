@@ -437,7 +437,7 @@ fn check_transfers(env: &TestEnv, url: &str) {
         &format!("{admin} --http1.1 -T - {url}/dav/home/streamed <large"),
     );
 
-    let created = env.json(&["share", "create", "home/moved"], TIMEOUT_SECS);
+    let created = env.json(&["share", "add", "home/moved"], TIMEOUT_SECS);
     let link = created["link"].as_str().expect("there is a link");
     assert!(link.starts_with(&format!("{url}/s/")), "{link}");
     curl(
@@ -485,7 +485,7 @@ fn check_logins(env: &TestEnv, origin: &str, url: &str) {
 }
 
 fn check_websocket(env: &TestEnv, url: &str) {
-    let created = env.json(&["access", "create", "--scope", "write"], TIMEOUT_SECS);
+    let created = env.json(&["access", "add", "--scope", "write"], TIMEOUT_SECS);
     let token = created["token"].as_str().expect("there is a token");
     let socket =
         url.replace("https://", &format!("wss://admin:{token}@")) + "/api/projects/home/ws";

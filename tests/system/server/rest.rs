@@ -202,7 +202,7 @@ fn machine_without_a_drive_uses_its_latest_login() {
 fn app_passwords_work_with_the_api() {
     let env = TestEnv::new();
     let server = env.start();
-    let created = env.json(&["access", "create", "script"], 60);
+    let created = env.json(&["access", "add", "script"], 60);
     let token = created["token"].as_str().expect("there is a token");
     let clients = [
         Client::new(server.address(), "admin", token),
@@ -310,7 +310,7 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
         (
             &[
                 "access",
-                "create",
+                "add",
                 "x",
                 "--scope",
                 "write",
@@ -324,21 +324,21 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
         ),
         (
             &[
-                "invite", "create", "home", "--role", "viewer", "--uses", "3",
+                "project", "invite", "add", "home", "--role", "viewer", "--uses", "3",
             ],
-            &["invite", "revoke", "home"],
-            &["invite", "list", "home"],
+            &["project", "invite", "remove", "home"],
+            &["project", "invite", "list", "home"],
         ),
         (
             &[
                 "share",
-                "create",
+                "add",
                 "home/letter",
                 "--password",
                 "--downloads",
                 "2",
             ],
-            &["share", "revoke", "home"],
+            &["share", "remove", "home"],
             &["share", "list", "home"],
         ),
     ] {

@@ -15,7 +15,7 @@ const PROGRAMS: [&str; 2] = ["curl", "unzip"];
 /// Creates a share link. Returns the command's JSON output and the link's URL path.
 #[track_caller]
 pub fn share(env: &TestEnv, arguments: &[&str]) -> (Value, String) {
-    let created = env.json(&[&["share", "create"], arguments].concat(), 60);
+    let created = env.json(&[&["share", "add"], arguments].concat(), 60);
     let link = created["link"].as_str().expect("there is a link");
     let (_, secret) = link
         .split_once("/s/")
@@ -144,7 +144,7 @@ fn shared_folder_download_resumes_after_a_crash() {
     );
 
     let id = created["id"].as_str().expect("there is an id");
-    env.json(&["share", "revoke", "home", id], 60);
+    env.json(&["share", "remove", "home", id], 60);
     let revoked_page = curl(&server, &link, &["-u", &login]).stdout;
     assert!(revoked_page.ends_with("404"), "{revoked_page}");
     assert_eq!(status(&server, &listing, &["-u", &login]), "404");

@@ -94,7 +94,7 @@ fn files_are_served_without_being_stored_or_changed() {
 
     assert!(get(&server, "/dav/photos/video") == video);
     assert_eq!(status(&server, "GET", "/dav/photos/dot.gif?thumb=256"), 200);
-    let created = env.json(&["share", "create", "photos/2019"], TIMEOUT_S);
+    let created = env.json(&["share", "add", "photos/2019"], TIMEOUT_S);
     let (_, secret) = created["link"]
         .as_str()
         .and_then(|url| url.split_once("/s/"))

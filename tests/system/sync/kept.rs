@@ -21,7 +21,7 @@ impl Device {
 
     fn schedule(&self, every: &str) {
         let folder = self.path("");
-        let create = ["admin", "schedule", "create", "--every", every];
+        let create = ["admin", "schedule", "add", "--every", every];
         self.larder(&[&create[..], &[text(&folder), super::REMOTE]].concat())
             .ok();
     }

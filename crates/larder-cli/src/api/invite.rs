@@ -1,10 +1,10 @@
-//! `larder invite`: manages and accepts invitation links for a project.
+//! `larder project invite`: manages and accepts invitation links for a project.
 
 use super::api_server::ServerOption;
 use super::{RoleArg, parse_expiry};
 use crate::context::CliContext;
 use crate::output::{Fields, Table, number};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{CreatedInvite, Invite, Membership, NewInvite};
@@ -12,20 +12,11 @@ use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// Invite people to a project, even if they have no account yet
-#[derive(Args, Debug)]
-pub struct InviteArgs {
-    #[command(flatten)]
-    server: ServerOption,
-    #[command(subcommand)]
-    command: InviteCommand,
-}
-
-/// Subcommands of `larder invite`.
+/// Subcommands of `larder project invite`.
 #[derive(Subcommand, Debug)]
-enum InviteCommand {
-    /// Create an invitation link, which is shown only once
-    Create {
+pub(super) enum InviteCommand {
+    /// Add an invitation link, which is shown only once
+    Add {
         /// Project name or ID [default: your only shared project]
         project: Option<String>,
         /// Role of the people who join: owners manage the project, editors read and write, and
@@ -50,11 +41,11 @@ enum InviteCommand {
         /// Project name or ID [default: your only shared project]
         project: Option<String>,
     },
-    /// Revoke an invitation; people who already joined remain members
-    Revoke {
+    /// Remove an invitation; people who already joined remain members
+    Remove {
         /// Project name or ID
         project: String,
-        /// Invitation ID, as shown by `larder invite list`
+        /// Invitation ID, as shown by `larder project invite list`
         id: String,
     },
     /// Accept an invitation as the user who is logged in on this machine
@@ -65,14 +56,13 @@ enum InviteCommand {
     },
 }
 
-impl InviteArgs {
+impl InviteCommand {
     /// Lists, creates, revokes or accepts invitations.
     ///
     /// # Errors
     /// `Invalid` for a malformed time; errors from the requests.
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Self { server, command } = self;
-        let server = match &command {
+    pub(super) fn run(self, context: &CliContext, server: ServerOption) -> Result<ExitCode> {
+        let server = match &self {
             InviteCommand::Accept { link } => {
                 let (url, _secret) = split_link(link);
                 server.or(url)
@@ -88,8 +78,8 @@ impl InviteArgs {
             Ok(format!("{}/invites", server.project_api_path(&project)?))
         };
 
-        match command {
-            InviteCommand::Create {
+        match self {
+            InviteCommand::Add {
                 project,
                 role,
                 expires,
@@ -109,10 +99,10 @@ impl InviteArgs {
                 let invites = server.list(&invites_path(project)?)?;
                 context.show_entries(&Value::Array(invites), format_invites)?;
             }
-            InviteCommand::Revoke { project, id } => {
+            InviteCommand::Remove { project, id } => {
                 let path = format!("{}/{}", invites_path(Some(project))?, encoded(&id));
                 server.request("DELETE", &path, None)?;
-                context.print(&format!("Revoked {id}"), &json!({ "id": id }));
+                context.print(&format!("Removed {id}"), &json!({ "id": id }));
             }
             InviteCommand::Accept { link } => {
                 let (_url, secret) = split_link(&link);
@@ -158,7 +148,7 @@ fn format_created(
 
 fn format_invites(invites: &[Invite]) -> String {
     if invites.is_empty() {
-        return "No invitations. Create one with `larder invite create`.\n".to_owned();
+        return "No invitations. Add one with `larder project invite add`.\n".to_owned();
     }
     let mut table = Table::new(["ID", "Role", "Uses", "Expires", "Created by"]);
     for Invite {

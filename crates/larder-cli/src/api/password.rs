@@ -1,9 +1,9 @@
-//! `larder password`: changes the logged-in user's password on a server.
+//! `larder user password` without a name: changes the logged-in user's password on a server.
 
+use super::api_server::ServerOption;
 use crate::context::CliContext;
 use crate::output::{Table, count};
 use crate::{prompt, target};
-use clap::Args;
 use larder_core::Result;
 use larder_rest_proto::{ChangedPassword, CredentialKind};
 use larder_services::NewPassword;
@@ -11,47 +11,35 @@ use larder_system::time::to_local;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Change your password on a server
-#[derive(Args, Debug)]
-pub struct PasswordArgs {
-    /// URL of a server that this machine is logged in to [default: the only such server]
-    url: Option<String>,
-    /// Authenticator or recovery code, if your account uses two-factor authentication
-    #[arg(long)]
-    code: Option<String>,
-    /// Also revoke all your devices (including this one), app passwords, passkeys and linked
-    /// identities
-    #[arg(long)]
+/// Prompts for the current and new passwords, and changes the password. The two passwords can also
+/// be given as two lines on standard input.
+///
+/// # Errors
+/// `Denied` if this machine is not a device of the server; errors from [`prompt::password_change`]
+/// and [`change_password`](larder_device::credentials::RegisteredServer::change_password).
+pub(super) fn change_own(
+    context: &CliContext,
+    option: &ServerOption,
     revoke_devices: bool,
-}
+) -> Result<ExitCode> {
+    let server = target::server(option.server.as_deref())?;
+    let (current, password) = prompt::password_change()?;
+    let new_password = NewPassword {
+        password,
+        revoke_devices,
+    };
+    let changed = server.change_password(&current, option.code.as_deref(), &new_password)?;
 
-impl PasswordArgs {
-    /// Prompts for the current and new passwords, and changes the password. The two passwords can
-    /// also be given as two lines on standard input.
-    ///
-    /// # Errors
-    /// `Denied` if this machine is not a device of the server; errors from
-    /// [`prompt::password_change`] and
-    /// [`change_password`](larder_device::credentials::RegisteredServer::change_password).
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let server = target::server(self.url.as_deref())?;
-        let (current, password) = prompt::password_change()?;
-        let new_password = NewPassword {
-            password,
-            revoke_devices: self.revoke_devices,
-        };
-        let changed = server.change_password(&current, self.code.as_deref(), &new_password)?;
-        let text = format!(
-            "Changed the password for {} on {}\n{}",
-            server.user,
-            server.address(),
-            format_access(&changed)
-        );
-        let mut value = json!(changed);
-        value["name"] = json!(server.user);
-        context.print(text.trim_end(), &value);
-        Ok(ExitCode::SUCCESS)
-    }
+    let text = format!(
+        "Changed the password for {} on {}\n{}",
+        server.user,
+        server.address(),
+        format_access(&changed)
+    );
+    let mut value = json!(changed);
+    value["name"] = json!(server.user);
+    context.print(text.trim_end(), &value);
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Lists what still gives access to the account, because anyone who knew the old password could

@@ -1,6 +1,7 @@
 //! `larder project`: manages the projects of a server, each with its own files and members.
 
 use super::api_server::{ApiServer, ServerOption};
+use super::invite::InviteCommand;
 use super::member::MemberCommand;
 use super::{format_quota, parse_quota};
 use crate::context::CliContext;
@@ -32,11 +33,11 @@ pub struct ProjectArgs {
 /// Subcommands of `larder project`.
 #[derive(Subcommand, Debug)]
 enum ProjectCommand {
-    /// Create a project
+    /// Add a project
     Add {
         /// Project name (at most 100 bytes)
         name: String,
-        /// Owner of the project, whose quota its files count against [default: admin, or the
+        /// Owner of the project, whose quota its files count against [default: the first user, or the
         /// logged-in user with --server]
         #[arg(long, value_name = "USER")]
         owner: Option<String>,
@@ -98,6 +99,9 @@ enum ProjectCommand {
     /// Manage the members of a project and their roles
     #[command(subcommand)]
     Member(MemberCommand),
+    /// Invite people to a project, even if they have no account yet
+    #[command(subcommand)]
+    Invite(InviteCommand),
 }
 
 impl ProjectArgs {
@@ -106,6 +110,11 @@ impl ProjectArgs {
     /// # Errors
     /// `Invalid` for a malformed size; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        // An invitation's link can name its own server.
+        if let ProjectCommand::Invite(command) = self.command {
+            return command.run(context, self.server);
+        }
+
         let server = self.server.find(context)?;
         match self.command {
             ProjectCommand::Add {
@@ -187,6 +196,7 @@ impl ProjectArgs {
             }
             ProjectCommand::Purge { project } => return purge_project(context, &server, &project),
             ProjectCommand::Member(command) => return command.run(context, &server),
+            ProjectCommand::Invite(_) => unreachable!("invitations are handled above"),
         }
         Ok(ExitCode::SUCCESS)
     }

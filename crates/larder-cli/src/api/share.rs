@@ -27,11 +27,11 @@ pub struct ShareArgs {
 /// Subcommands of `larder share`.
 #[derive(Subcommand, Debug)]
 enum ShareCommand {
-    /// Create a share link for a file or folder
+    /// Add a share link for a file or folder
     ///
     /// On a device that is logged in to a server, this asks for your password, so that a stolen
     /// device cannot create links that keep working after the device is removed.
-    Create(CreateArgs),
+    Add(CreateArgs),
     /// List share links
     ///
     /// For a file or folder, lists the working links of all members that reach it, including links
@@ -45,8 +45,8 @@ enum ShareCommand {
         /// A path in a mount, or a project path such as photos/2024
         path: String,
     },
-    /// Revoke a share link
-    Revoke {
+    /// Remove a share link
+    Remove {
         /// Project name or ID
         project: String,
         /// Link ID, as shown by `larder share list`
@@ -54,7 +54,7 @@ enum ShareCommand {
     },
 }
 
-/// Arguments of `larder share create`.
+/// Arguments of `larder share add`.
 #[derive(Args, Debug)]
 struct CreateArgs {
     /// File or folder to share: a path in a mount, or a project path such as photos/2024
@@ -97,8 +97,8 @@ impl ShareArgs {
     /// `Invalid` for a malformed time; errors from the requests and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let target = match &self.command {
-            ShareCommand::Create(CreateArgs { path: target, .. })
-            | ShareCommand::Revoke {
+            ShareCommand::Add(CreateArgs { path: target, .. })
+            | ShareCommand::Remove {
                 project: target, ..
             }
             | ShareCommand::Show { path: target }
@@ -112,7 +112,7 @@ impl ShareArgs {
         let shares_path = format!("{}/shares", server.project_api_path(&target.project)?);
 
         match self.command {
-            ShareCommand::Create(args) => {
+            ShareCommand::Add(args) => {
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
@@ -133,9 +133,9 @@ impl ShareArgs {
                 let listed = Value::Array(server.list(&api_path)?);
                 context.show_entries::<Share>(&listed, |shares| format_shares(shares, &[]))?;
             }
-            ShareCommand::Revoke { id, .. } => {
+            ShareCommand::Remove { id, .. } => {
                 server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
-                context.print(&format!("Revoked {id}"), &json!({ "id": id }));
+                context.print(&format!("Removed {id}"), &json!({ "id": id }));
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -225,7 +225,7 @@ fn show_own(context: &CliContext, server: ApiServer, shares_path: &str, path: &s
             .max_by_key(|share| share.created_at.clone());
         newest.ok_or_else(|| {
             Error::not_found(format!("you have no link to /{path}"))
-                .with_hint("create one with `larder share create`")
+                .with_hint("create one with `larder share add`")
         })
     };
     find(&server)?;
@@ -279,7 +279,7 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
 /// name.
 fn format_shares(shares: &[Share], projects: &[Project]) -> String {
     if shares.is_empty() {
-        return "No share links. Create one with `larder share create`.\n".to_owned();
+        return "No share links. Add one with `larder share add`.\n".to_owned();
     }
     let mut table = Table::new(["ID", "Opens", "Allows", "Password", "Expires", "Created by"]);
     for share in shares {

@@ -29,12 +29,12 @@ pub struct AccessArgs {
 /// Subcommands of `larder access`.
 #[derive(Subcommand, Debug)]
 enum AccessCommand {
-    /// Create an app password, which is shown only once
-    Create {
+    /// Add an app password, which is shown only once
+    Add {
         /// Name to show in lists, such as the name of the application
         #[arg(default_value = "app password")]
         name: String,
-        /// User that the app password belongs to [default: admin, or the logged-in user with
+        /// User that the app password belongs to [default: the first user, or the logged-in user with
         /// --server]
         #[arg(long, value_name = "USER")]
         user: Option<String>,
@@ -93,7 +93,7 @@ impl AccessArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {
-            AccessCommand::Create {
+            AccessCommand::Add {
                 name,
                 user,
                 scope,
@@ -169,7 +169,7 @@ fn format_created(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> S
 
 fn format_tokens(tokens: &[TokenEntry]) -> String {
     if tokens.is_empty() {
-        return "No devices or app passwords. Create an app password with `larder access create`.\n"
+        return "No devices or app passwords. Add an app password with `larder access add`.\n"
             .to_owned();
     }
 

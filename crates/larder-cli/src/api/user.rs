@@ -3,7 +3,7 @@
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
-use super::{RoleArg, format_quota, format_token_count, parse_quota};
+use super::{RoleArg, format_quota, format_token_count, parse_quota, password};
 use crate::context::CliContext;
 use crate::output::{self, Table};
 use crate::{escape, prompt};
@@ -92,12 +92,13 @@ enum UserCommand {
         #[arg(long)]
         no_passkeys: bool,
     },
-    /// Reset a user's password
+    /// Change your password, or reset that of another user
     Password {
-        /// User name
-        name: String,
+        /// User whose password to reset [default: change your own, on the server that this machine
+        /// is logged in to]
+        name: Option<String>,
         /// Read the password from standard input instead of generating one
-        #[arg(long)]
+        #[arg(long, requires = "name")]
         password_stdin: bool,
         /// Also revoke the user's devices and app passwords, in case the old password was
         /// compromised
@@ -123,8 +124,20 @@ impl UserArgs {
     /// # Errors
     /// `Invalid` for a malformed size; errors from the requests and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let server = self.server.find(context)?;
         match self.command {
+            UserCommand::Password {
+                name: None,
+                revoke_devices,
+                ..
+            } => password::change_own(context, &self.server, revoke_devices),
+            command => command.run(context, &self.server.find(context)?),
+        }
+    }
+}
+
+impl UserCommand {
+    fn run(self, context: &CliContext, server: &ApiServer) -> Result<ExitCode> {
+        match self {
             UserCommand::List => {
                 context.show_entries(&Value::Array(server.list("/api/users")?), format_users)?;
             }
@@ -195,9 +208,10 @@ impl UserArgs {
                 password_stdin,
                 mut revoke_devices,
             } => {
+                let name = name.unwrap_or_default();
                 let is_quiet = context.options.json;
                 if !revoke_devices && !is_quiet {
-                    revoke_devices = confirm_revoke_tokens(&server, &name)?;
+                    revoke_devices = confirm_revoke_tokens(server, &name)?;
                 }
                 let generated = if password_stdin {
                     None

@@ -1,8 +1,8 @@
-//! `larder block` and `larder unblock`: choose which programs may download by reading files.
+//! `larder block`: chooses which programs may download by reading files.
 
 use crate::context::CliContext;
 use crate::target;
-use clap::Args;
+use clap::Subcommand;
 use larder_core::{Error, Result, existing};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
@@ -10,45 +10,47 @@ use larder_device::blocked_programs::BlockedPrograms;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Keep a program from downloading files, or list the blocked programs
-#[derive(Args, Debug)]
-pub struct BlockArgs {
-    /// Name of the program, as shown by `larder status`. It can still read cached files
-    #[arg(value_parser = parse_name)]
-    program: Option<String>,
+/// Subcommands of `larder block`.
+#[derive(Subcommand, Debug)]
+pub enum BlockCommand {
+    /// Keep a program from downloading files; it can still read cached files
+    Add {
+        /// Name of the program, as shown by `larder status`
+        #[arg(value_parser = parse_name)]
+        program: String,
+    },
+    /// List the blocked programs
+    List,
+    /// Let a blocked program download files again
+    Remove {
+        /// Name of the program, as shown by `larder block list`
+        #[arg(value_parser = parse_name)]
+        program: String,
+    },
 }
 
-/// Let a blocked program download files again
-#[derive(Args, Debug)]
-pub struct UnblockArgs {
-    /// Name of the program, as shown by `larder block`
-    #[arg(value_parser = parse_name)]
-    program: String,
-}
-
-impl BlockArgs {
-    /// Blocks the program in all current and future mounts, or prints the list.
+impl BlockCommand {
+    /// Prints the list, or changes it for all current and future mounts.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Some(program) = self.program else {
-            let names = BlockedPrograms::load()?.names();
-            context.print(&names.join("\n"), &json!({ "blocked": names }));
-            return Ok(ExitCode::SUCCESS);
-        };
-
-        let blocked = BlockedPrograms::update(|blocked| {
-            blocked.block(&program);
-            Ok(())
-        })?;
-        let line = format!("Blocked {program}, which can now read only cached files");
-        apply_and_print(context, &blocked, &line)
-    }
-}
-
-impl UnblockArgs {
-    /// Unblocks the program in all current and future mounts.
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let blocked = BlockedPrograms::update(|blocked| blocked.unblock(&self.program))?;
-        apply_and_print(context, &blocked, &format!("Unblocked {}", self.program))
+        match self {
+            Self::Add { program } => {
+                let blocked = BlockedPrograms::update(|blocked| {
+                    blocked.block(&program);
+                    Ok(())
+                })?;
+                let line = format!("Blocked {program}, which can now read only cached files");
+                apply_and_print(context, &blocked, &line)
+            }
+            Self::List => {
+                let names = BlockedPrograms::load()?.names();
+                context.print(&names.join("\n"), &json!({ "blocked": names }));
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::Remove { program } => {
+                let blocked = BlockedPrograms::update(|blocked| blocked.unblock(&program))?;
+                apply_and_print(context, &blocked, &format!("Unblocked {program}"))
+            }
+        }
     }
 }
 

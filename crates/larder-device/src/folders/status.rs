@@ -124,7 +124,7 @@ fn orphaned(folder: &Folder) -> DeviceFolder {
     let id = shell_quote(folder.schedule_id().unwrap_or_default());
     DeviceFolder {
         next_step: Some(format!(
-            "Set it up again with `larder admin schedule create`, or stop syncing it with `larder \
+            "Set it up again with `larder admin schedule add`, or stop syncing it with `larder \
              folders remove {id}`."
         )),
         ..describe(folder, FolderState::Failed, Some(reason))

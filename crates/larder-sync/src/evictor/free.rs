@@ -424,7 +424,7 @@ fn pinned_error(device_rules: &DeviceRules, path: &DrivePath, decision: Decision
         device_rules.rules.rules()[rule].to_string()
     });
     Error::denied(format!(
-        "{path} is kept on this device by the rule {rule:?}: `larder unpin` removes it, \
+        "{path} is pinned by the rule {rule:?}: `larder unpin` removes it, \
          `larder rules` lists all"
     ))
 }

@@ -271,7 +271,7 @@ impl Home {
         self.larder(&[
             "admin",
             "schedule",
-            "create",
+            "add",
             "--every=change",
             &self.server_flag(),
             transfer.local_folder(),

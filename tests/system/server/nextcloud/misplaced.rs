@@ -65,7 +65,7 @@ fn a_rejected_write_says_where_the_file_belongs() {
     }
 
     let created = env.json(
-        &["access", "create", "--user", "eve", "--scope", "read"],
+        &["access", "add", "--user", "eve", "--scope", "read"],
         TIMEOUT_SECS,
     );
     let token = created["token"].as_str().expect("there is a token");

@@ -320,7 +320,7 @@ fn phones_create_update_and_delete_share_links() {
     );
     let app_link = format!("GET /s/{}/b.png", texts_after(&created, "<token>")[0]);
     assert_eq!(send(&mut anonymous, &app_link, &[], "").body, b"content");
-    let script = env.json(&["access", "create", "--scope", "write"], TIMEOUT_SECS);
+    let script = env.json(&["access", "add", "--scope", "write"], TIMEOUT_SECS);
     let script_password = script["token"].as_str().expect("there is a token");
     let mut script_client = Client::new(server.address(), "admin", script_password);
     let denied = send(

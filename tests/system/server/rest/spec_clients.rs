@@ -53,7 +53,7 @@ fn script(name: &str, server: &Server) -> Command {
 }
 
 fn token(env: &TestEnv, scope: &str) -> String {
-    text(&env.json(&["access", "create", "--scope", scope], TIMEOUT_SECS)["token"])
+    text(&env.json(&["access", "add", "--scope", scope], TIMEOUT_SECS)["token"])
 }
 
 fn device_name(world: &RemoteWorld) -> String {

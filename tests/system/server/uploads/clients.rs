@@ -13,10 +13,9 @@ const TUS_JS: &str = "LARDER_TEST_TUS_JS";
 
 /// Builds a command that runs a script from this repository with an app password.
 fn command(world: &World, interpreter: &str, script: &str) -> Command {
-    let created = world.env.json(
-        &["access", "create", "program", "--scope", "write"],
-        TIMEOUT_S,
-    );
+    let created = world
+        .env
+        .json(&["access", "add", "program", "--scope", "write"], TIMEOUT_S);
     let mut command = Command::new(interpreter);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
     command.env(

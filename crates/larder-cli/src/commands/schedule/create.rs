@@ -1,4 +1,4 @@
-//! `larder admin schedule create`: schedules a folder sync on this device, or a server task.
+//! `larder admin schedule add`: schedules a folder sync on this device, or a server task.
 
 use super::{ApiServer, LAST_DAY_OF_MONTH, SCHEDULES_PATH, format_next_run, format_timing, login};
 use crate::commands::folders;

@@ -47,7 +47,7 @@ pub struct ScheduleArgs {
 /// Subcommands of `larder admin schedule`.
 #[derive(Subcommand, Debug)]
 enum ScheduleCommand {
-    Create(CreateArgs),
+    Add(CreateArgs),
     /// List schedules with their next and last run
     List,
     /// Run a schedule once, right now
@@ -85,7 +85,7 @@ impl ScheduleArgs {
             command,
         } = self;
 
-        let is_task = matches!(&command, ScheduleCommand::Create(create) if create.is_task());
+        let is_task = matches!(&command, ScheduleCommand::Add(create) if create.is_task());
         // Without a login, server tasks are the only schedules that can be managed.
         let of_server = of_server
             || is_task
@@ -110,7 +110,7 @@ impl ScheduleArgs {
             _ => None,
         };
         match command {
-            ScheduleCommand::Create(create) => create.run(context, &server)?,
+            ScheduleCommand::Add(create) => create.run(context, &server)?,
             ScheduleCommand::List => {
                 let mut schedules = server.list(&list_path(of_server))?;
                 if !of_server {
@@ -196,7 +196,7 @@ fn login(server: &ApiServer) -> Result<&RegisteredServer> {
 
 fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {
     if schedules.is_empty() {
-        return "No schedules. Create one with `larder admin schedule create`.\n".to_owned();
+        return "No schedules. Add one with `larder admin schedule add`.\n".to_owned();
     }
 
     let mut table = Table::new(["ID", "Runs", "What", "Next", "Last"]);

@@ -268,7 +268,7 @@ fn format_summary(summary: &SyncSummary) -> String {
         lines.push(format!("Paused: {path}"));
     }
     for path in &summary.conflicts {
-        lines.push(format!("Conflict, kept both versions: {path}"));
+        lines.push(format!("Conflict, changed on both sides: {path}"));
     }
     for path in &summary.revived {
         lines.push(format!(
