@@ -25,12 +25,14 @@ pub fn is_child() -> bool {
     std::env::var_os(CHILD_ENV_VAR).as_deref() == Some(OsStr::new("1"))
 }
 
-/// Starts the child and waits until it is ready or has exited.
-pub fn start() -> Result<ExitCode> {
+/// Starts the child with additional environment `variables`, and waits until it is ready or has
+/// exited.
+pub fn start(variables: &[(&str, String)]) -> Result<ExitCode> {
     let io_error = |e| Error::io("starting the background process", e);
     let binary = std::env::current_exe().map_err(io_error)?;
     let mut child = Command::new(binary)
         .args(std::env::args_os().skip(1))
+        .envs(variables.iter().cloned())
         .env(CHILD_ENV_VAR, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -92,16 +92,21 @@ use std::process::ExitCode;
 /// # Errors
 /// Errors from starting the child, and from [`run::run`].
 pub fn start(plan: DaemonPlan, in_background: bool) -> Result<ExitCode> {
-    start_with(in_background, || run::run(plan))
+    start_with(in_background, &[], || run::run(plan))
 }
 
 /// Like [`start`], but runs arbitrary `work`, which must announce its readiness through
-/// [`ready::Ready`].
-pub fn start_with(in_background: bool, work: impl FnOnce() -> Result<()>) -> Result<ExitCode> {
+/// [`ready::Ready`]. A child runs the same command line, so it gets the user's answers to prompts as
+/// environment `variables`.
+pub fn start_with(
+    in_background: bool,
+    variables: &[(&str, String)],
+    work: impl FnOnce() -> Result<()>,
+) -> Result<ExitCode> {
     if background::is_child() {
         background::detach();
     } else if in_background {
-        return background::start();
+        return background::start(variables);
     }
     work().map(|()| ExitCode::SUCCESS)
 }

@@ -65,7 +65,7 @@ mod uploads;
 mod user_removal;
 
 pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, authorize};
-pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
+pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD, check_user_name};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{
     ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, ENROLLMENT_MESSAGE, OPERATOR,

@@ -560,6 +560,7 @@ fn only_the_first_start_on_a_desktop_opens_the_browser() {
     let start = |env: &TestEnv, has_terminal: bool, ssh: &str| {
         let mut up = env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0"]);
         up.env_remove("LARDER_ADMIN_PASSWORD")
+            .env("LARDER_ADMIN_NAME", "anna")
             .env_remove("SUDO_USER")
             .env("SSH_CONNECTION", ssh);
         up.env("DISPLAY", ":99").env(

@@ -15,8 +15,12 @@ use larder_daemon::drive::instance_lock;
 use larder_daemon::http_server::{self, FirstUser};
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use larder_device::origin_file::OriginFile;
-use larder_system::paths::{self};
+use larder_services::{ADMIN, check_user_name};
+use larder_system::paths;
 use std::process::ExitCode;
+
+/// The environment variable that names the first user.
+pub const ADMIN_NAME_VARIABLE: &str = "LARDER_ADMIN_NAME";
 
 /// Serves the drive, and mounts it if `mount` is given.
 ///
@@ -27,7 +31,7 @@ pub fn serve(
     context: &CliContext,
     options: &ServerOptions,
     mount: Option<MountPlan>,
-    first_user: FirstUser,
+    mut first_user: FirstUser,
 ) -> Result<ExitCode> {
     let store = context.store()?;
     let http = context.config.server_for(&store.data, options)?;
@@ -87,7 +91,18 @@ pub fn serve(
         return Err(Error::invalid("--at requires --restore-from"));
     }
 
-    larder_daemon::start_with(options.daemon, || {
+    // A preset password means that a script sets up the drive.
+    let has_presets = first_user.name.is_some() || first_user.password.is_some();
+    let can_ask = prompt::is_interactive() && !context.options.json;
+    if can_ask && !has_presets && !paths::is_set_up(&store.data) {
+        first_user.name = Some(ask_for_login_name()?);
+    }
+    let mut answers = Vec::new();
+    if let Some(name) = &first_user.name {
+        answers.push((ADMIN_NAME_VARIABLE, name.clone()));
+    }
+
+    larder_daemon::start_with(options.daemon, &answers, || {
         let store = StoreSettings {
             backup: start::prepare(&store, &backup)?,
             ..store
@@ -125,5 +140,19 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
         first_user: FirstUser::default(),
         command_prefix,
         json: context.options.json,
+    }
+}
+
+/// Asks for the first user's name until the answer is valid. An empty answer means [`ADMIN`].
+fn ask_for_login_name() -> Result<String> {
+    loop {
+        let name = prompt::answer(&format!("Choose your login name [{ADMIN}]: "))?;
+        if name.is_empty() {
+            return Ok(ADMIN.to_owned());
+        }
+        match check_user_name(&name) {
+            Ok(()) => return Ok(name),
+            Err(error) => eprintln!("{error}"),
+        }
     }
 }

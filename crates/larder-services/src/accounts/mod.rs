@@ -251,7 +251,7 @@ impl Accounts {
     /// # Errors
     /// `Invalid` for a bad name; `Exists` if it is taken; catalog errors.
     fn check_new_name(&self, name: &str) -> Result<()> {
-        check_name(name)?;
+        check_user_name(name)?;
         let Some(existing) = self.records.account_resembling(name)? else {
             return Ok(());
         };
@@ -516,7 +516,10 @@ pub(crate) fn home_event(caller: &Caller, event: &'static str, name: &str) -> Au
 }
 
 /// Checks the form of a new user name. Existing accounts may have names that fail this check.
-fn check_name(name: &str) -> Result<()> {
+///
+/// # Errors
+/// `Invalid`, with the rule for names.
+pub fn check_user_name(name: &str) -> Result<()> {
     // Unicode has invisible letters, and letters that look exactly like those of other scripts.
     let is_allowed =
         |character: char| character.is_ascii_alphanumeric() || "._-@".contains(character);

@@ -133,7 +133,7 @@ impl MountArgs {
         if is_past && address.is_some() && moves_to_background {
             // Leave resolving the time to the background process, because a relative time such as
             // `2h` would resolve differently in each process.
-            return background::start();
+            return background::start(&[]);
         }
 
         let status = self.mount(context, &dir)?;

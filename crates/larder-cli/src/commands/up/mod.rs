@@ -5,7 +5,7 @@ mod service;
 
 pub use service::check_service_options;
 
-use super::serve::serve;
+use super::serve::{ADMIN_NAME_VARIABLE, serve};
 use crate::context::CliContext;
 use crate::target::absolute;
 use clap::Args;
@@ -15,6 +15,7 @@ use larder_daemon::drive::mounts::parse_options;
 use larder_daemon::http_server::FirstUser;
 use larder_daemon::run::MountPlan;
 use larder_daemon::{background, sd_notify};
+use larder_services::check_user_name;
 use larder_system::{paths, source};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -33,7 +34,7 @@ pub struct UpArgs {
     #[arg(long, conflicts_with_all = ["dir", "options"])]
     no_mount: bool,
     /// Login name of the first user, who becomes an admin. Only the first start of a drive uses
-    /// this [default: $LARDER_ADMIN_NAME, or else admin]
+    /// this [default: $LARDER_ADMIN_NAME, or else your answer on a terminal, or else admin]
     #[arg(long, value_name = "NAME")]
     admin_name: Option<String>,
     #[command(flatten)]
@@ -50,9 +51,12 @@ impl UpArgs {
         }
 
         let first_user = FirstUser {
-            name: self.admin_name.or_else(|| variable("LARDER_ADMIN_NAME")),
+            name: self.admin_name.or_else(|| variable(ADMIN_NAME_VARIABLE)),
             password: variable("LARDER_ADMIN_PASSWORD"),
         };
+        if let Some(name) = &first_user.name {
+            check_user_name(name)?;
+        }
         if self.no_mount {
             return serve(context, &self.server, None, first_user);
         }
