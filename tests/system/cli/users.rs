@@ -1,8 +1,10 @@
 //! Tests `larder user`.
 
 use crate::support::http::{self, Client, JSON};
-use crate::support::process;
+use crate::support::process::{self, on_terminal};
 use crate::support::server::{PASSWORD, Server, TestEnv};
+use crate::support::{eventually, missing_requirement, skip};
+use std::fs;
 use std::io::{BufRead, Read, Write};
 
 fn status(server: &Server, user: &str, password: &str, method: &str) -> u16 {
@@ -410,5 +412,60 @@ fn the_first_user_chooses_a_login_name_and_stays_the_owner() {
     env.run(&["user", "add", "admin", "--admin"], 60).ok();
     let found = env.run(&["search", "diary"], 60).ok();
     assert!(found.stdout.contains("private/diary"), "{found}");
+    server.stop();
+}
+
+#[test]
+fn a_first_start_on_a_terminal_asks_for_the_login_name() {
+    let env = TestEnv::new();
+    let start = |answers: &str| {
+        let mut up = env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--daemon"]);
+        up.env_remove("LARDER_ADMIN_PASSWORD");
+        let output = process::start(&mut on_terminal(&up))
+            .feed(answers.as_bytes())
+            .finish(60);
+        env.run(&["stop"], 60).ok();
+        output.ok().stdout
+    };
+
+    let first = start("Zoe Smith\nzoe\n");
+    assert!(first.contains("invalid user name"), "{first}");
+    assert!(first.contains("User     zoe, password"), "{first}");
+    assert!(!start("").contains("login name"));
+}
+
+#[test]
+fn the_servers_mount_never_becomes_that_of_another_admin() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new()
+        .with_args(&["--admin-name", "zoe"])
+        .with_mount(120);
+    let server = env.start();
+    let top = env.mount_point();
+    fs::write(top.join("private/diary"), "zoe").expect("the file is written");
+    let added = env.json(&["user", "add", "ben", "--admin"], 60);
+    let password = added["password"].as_str().expect("there is a password");
+    Client::new(server.address(), "ben", password).ok("PUT", "/dav/private/diary", &[], b"ben");
+
+    for change in [["--admin", "false"], ["--disabled", "true"]] {
+        env.run(&[&["user", "change", "zoe"][..], &change].concat(), 60)
+            .ok();
+        env.wait_until_idle();
+        let diary = fs::read_to_string(top.join("private/diary"));
+        assert_eq!(diary.expect("the file is still there"), "zoe");
+    }
+
+    env.run(&["user", "remove", "zoe", "--to", "ben"], 60).ok();
+    assert!(eventually(|| !top.join("private").exists()));
+    assert!(!env.run(&["search", "diary"], 60).stdout.contains("diary"));
+    fs::write(top.join("home/note"), "x").expect("home is still writable");
+    assert!(
+        env.run(&["deleted", &top.join("home").to_string_lossy()], 60)
+            .ok()
+            .stdout
+            .contains("No deleted")
+    );
     server.stop();
 }

@@ -3,7 +3,7 @@
 
 use super::mover::ServerMover;
 use super::open_drive::OpenDrive;
-use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role};
+use larder_core::{Error, ErrorKind, Name, ProjectNumber, Result, Role};
 use larder_device::desktop_thumbnails::{DesktopThumbnails, record_mount_point};
 use larder_device::device::Device;
 use larder_device::moves::DeviceMover;
@@ -65,14 +65,25 @@ impl OpenDrive {
             return Ok(OpenProject::mirror(self, device.session(project)?));
         }
 
-        let (number, name, drive) = match project {
-            None => (ProjectNumber::HOME, HOME.to_owned(), self.drive.clone()),
-            Some(project) => {
+        let owner = match project {
+            Some(_) => self.services()?.accounts().owner()?,
+            None => None,
+        };
+        let (number, name, drive) = match (project, owner) {
+            (Some(project), Some(owner)) => {
+                let owner = Caller::operator(owner);
                 let services = self.services()?;
-                let owner = Caller::operator(services.accounts().owner()?.unwrap_or_default());
-                let access = services.access();
-                let handle = access.open_project(&owner, project, ProjectAction::Read)?;
+                let handle =
+                    services
+                        .access()
+                        .open_project(&owner, project, ProjectAction::Read)?;
                 (handle.number, handle.name.to_string(), handle.drive)
+            }
+            (None | Some(HOME), _) => (ProjectNumber::HOME, HOME.to_owned(), self.drive.clone()),
+            (Some(project), None) => {
+                return Err(Error::not_found(format!(
+                    "this machine has no project {project}"
+                )));
             }
         };
         Ok(OpenProject {
@@ -189,7 +200,7 @@ impl OpenDrive {
     fn owner_folders(&self) -> Result<Vec<ProjectFolder>> {
         let services = self.services()?;
         let Some(owner) = services.accounts().owner()? else {
-            // A drive that was never served has no users, and only this project.
+            // The drive was never served, or its first user has been removed.
             return Ok(vec![ProjectFolder {
                 number: ProjectNumber::HOME,
                 name: Name::new(HOME)?,

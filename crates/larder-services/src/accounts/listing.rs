@@ -19,40 +19,37 @@ impl Accounts {
         Ok(page)
     }
 
-    /// Returns the name of the account that belongs to whoever runs the server: the first user if
-    /// that is still an active admin, or else the first such admin by name. `None` if there is
-    /// none.
+    /// Returns the name of the account that belongs to whoever runs the server: the first user, or
+    /// the user named [`ADMIN`](crate::ADMIN) once the first user has been removed.
+    ///
+    /// No other admin ever takes that place, because the server's mount would then show their
+    /// private files at the paths of the first user's.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn owner(&self) -> Result<Option<String>> {
-        // In most drives, this saves reading all accounts. Development builds assigned no serials.
         let admin = larder_core::existing(self.records.user(crate::ADMIN))?;
-        if let Some(admin) = admin.map(|stored| stored.record)
-            && admin.is_active_admin()
-            && matches!(admin.serial, None | Some(0))
-        {
-            return Ok(Some(admin.name));
+        let admin = admin.map(|stored| stored.record);
+        // In many drives, this saves reading all accounts.
+        if admin.as_ref().is_some_and(is_first_user) {
+            return Ok(Some(crate::ADMIN.to_owned()));
         }
 
-        let mut admins = Vec::new();
         let mut after = None;
         loop {
             let page = self.list(after.as_ref(), larder_store::catalog::PAGE_SIZE)?;
-            admins.extend(page.items.into_iter().filter(Account::is_active_admin));
+            if let Some(first_user) = page.items.into_iter().find(is_first_user) {
+                return Ok(Some(first_user.name));
+            }
             after = page.next;
             if after.is_none() {
-                break;
+                return Ok(admin.map(|admin| admin.name));
             }
         }
-        let first_user = admins.iter().find(|admin| admin.serial == Some(0));
-        Ok(first_user
-            .or(admins.first())
-            .map(|admin| admin.name.clone()))
     }
 
     /// Returns the user as whom commands on the server's machine act by default: the
-    /// [owner](Accounts::owner), or [`ADMIN`](crate::ADMIN) in a drive without users.
+    /// [owner](Accounts::owner), or [`ADMIN`](crate::ADMIN) if there is none.
     ///
     /// # Errors
     /// Same as [`Accounts::owner`].
@@ -92,4 +89,8 @@ impl Accounts {
         });
         Ok(page)
     }
+}
+
+fn is_first_user(account: &Account) -> bool {
+    account.serial == Some(0)
 }
