@@ -218,7 +218,7 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
             .run(&["restore", &doc, "--at", &time], 60)
             .ok()
             .stdout,
-        "Restored /doc\n"
+        format!("Restored {doc}\n")
     );
     device.env.run(&["restore", &gone], 60).ok();
     assert!(eventually(

@@ -26,6 +26,7 @@ use larder_rest_proto::{
 };
 use larder_services::HOME;
 use larder_system::data_directory::is_device;
+use larder_system::paths::check_service_disk;
 use larder_system::time::{self, to_local};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -200,6 +201,10 @@ impl DeletedArgs {
         if expanded.as_ref().is_ok_and(|folders| !folders.is_empty()) {
             return expanded;
         }
+
+        // A drive whose disk is missing must not be mistaken for a mount of another server.
+        let data = context.store()?.data;
+        check_service_disk(&data)?;
 
         // Mounts have a history even if their server is unreachable, or belongs to another user.
         let mounted = target::mounted_projects()?;
@@ -446,10 +451,20 @@ impl PathHistory {
         let Some(store) = &self.store else {
             return own_history();
         };
-        // Only a device's mirror has a project URL, and with it a server to ask. Other users of
-        // this machine cannot read that URL, so they get the history through the mount.
-        let Ok(Some(url)) = ProjectUrl::of_source(&store.source()) else {
-            return own_history();
+        // Only a device's mirror has a project URL, and with it a server to ask.
+        let url = match ProjectUrl::of_source(&store.source()) {
+            Ok(Some(url)) => url,
+            Ok(None) => return own_history(),
+            // Other users of this machine get the history through the mount, which asks no server
+            // and lists no subfolders.
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                eprintln!(
+                    "larder: this mount belongs to another user, so the history may be incomplete: \
+                     run this with `sudo` to see all of it"
+                );
+                return own_history();
+            }
+            Err(error) => return Err(error),
         };
 
         // Test the connection by looking up the project, rather than with `send`. If `send` is a

@@ -117,6 +117,7 @@ const LOCAL_USERS_SCRIPT: &str = r#"
     refused as sam larder restore /mnt/larder/nothing
     as sam rm -r /mnt/larder/Docs
     as sam larder deleted /mnt/larder | grep Docs
+    as sam larder deleted /mnt/larder 2>&1 | grep 'may be incomplete'
     refused as max larder restore /mnt/larder/Docs
     as sam larder restore /mnt/larder/Docs
     grep one /mnt/larder/Docs/mount
