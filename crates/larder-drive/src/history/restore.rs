@@ -11,7 +11,7 @@ use super::tree::{Outcome, TreeRestore};
 use crate::database;
 use crate::{Actor, History, is_in_tree};
 use larder_core::{
-    DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
+    DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_store::Op;
 use larder_store::catalog::{Arrival, ArrivalKind, Deleted, PAGE_SIZE, Unlink, paginate};
@@ -128,7 +128,10 @@ impl History<'_> {
         let target = self.target(path, to)?;
         let id = match self.tree.lookup(target.0, &target.1) {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
-            Err(_) => self.restore_to_vacant(&mut tree, &request, target)?,
+            Err(_) => {
+                self.restore_journals(&mut tree, &request, &target)?;
+                self.restore_to_vacant(&mut tree, &request, target)?
+            }
         };
         let outcome = tree.finish(op_id)?;
         self.result(id, to.unwrap_or(path).clone(), outcome)
@@ -401,6 +404,10 @@ impl History<'_> {
             )));
         }
         if state.node.content == occupant.content {
+            // A database changes without being written, for as long as its log grows.
+            if matches!(point, RestorePoint::At(_)) {
+                self.restore_journals(tree, request, &target)?;
+            }
             return Ok(occupant.id);
         }
 
@@ -408,11 +415,7 @@ impl History<'_> {
         if let Some(until) = state.until {
             self.check_journal_is_current(&state.node, &target, until)?;
         }
-        if let Some([_, journals @ ..]) = database::locations(&target) {
-            for journal in journals {
-                tree.remove_journal(journal)?;
-            }
-        }
+        self.restore_journals(tree, request, &target)?;
 
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
@@ -432,6 +435,63 @@ impl History<'_> {
         })?;
         tree.copy(&state.node, id, target)?;
         Ok(id)
+    }
+
+    /// Gives a database that is restored to `target` the journals of its state, and removes any
+    /// others. For example, the newest rows of `notes.db` may only be in `notes.db-wal`.
+    fn restore_journals(
+        &self,
+        tree: &mut TreeRestore<'_>,
+        request: &RestoreRequest<'_>,
+        target: &Location,
+    ) -> Result<()> {
+        let Some([_, journals @ ..]) = database::locations(target) else {
+            return Ok(());
+        };
+        if !request.state.node.is_file() {
+            return Ok(());
+        }
+
+        for at in journals {
+            let suffix = &at.1.as_bytes()[target.1.as_bytes().len()..];
+            let Some(past) = self.past_journal(request, suffix)? else {
+                tree.remove_journal(at)?;
+                continue;
+            };
+            match existing(self.catalog().lookup(at.0, &at.1))? {
+                Some(current) if current.content == past.content => continue,
+                Some(_) => tree.remove_unless_locked(at.clone())?,
+                None => {}
+            }
+
+            self.check_content_is_available(&past)?;
+            tree.outcome.recreated += 1;
+            tree.copy(&past, self.catalog().new_id()?, at)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the live journal with `suffix` that the database in `request` had at the requested
+    /// time, or when it was deleted. An earlier version has none, because a checkpoint ended it.
+    fn past_journal(&self, request: &RestoreRequest<'_>, suffix: &[u8]) -> Result<Option<Node>> {
+        let time = match (request.point, request.state.until) {
+            (RestorePoint::At(time), _) => time,
+            (_, Some(until)) if request.state.deleted => Timestamp(until.0 - 1),
+            _ => return Ok(None),
+        };
+        let Some((folder, name)) = request.path.split() else {
+            return Ok(None);
+        };
+        let Ok(name) = Name::new([name.as_bytes(), suffix].concat()) else {
+            return Ok(None);
+        };
+        let Some(state) = self.resolve_at(&folder.join(name), time)? else {
+            return Ok(None);
+        };
+
+        let start = database::first_chunk(&state.node, |id| self.commits.stored_chunk(id));
+        let is_live = start.is_some_and(|start| database::is_live_journal(&start));
+        Ok(is_live.then_some(state.node))
     }
 
     /// Restores a state to the unused name `target`.

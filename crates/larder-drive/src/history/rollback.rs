@@ -80,7 +80,15 @@ impl TreeRestore<'_> {
         if !start.is_some_and(|start| database::is_live_journal(&start)) {
             return Ok(());
         }
+        self.remove_unless_locked((parent, name))
+    }
 
+    /// Removes the file `at`.
+    ///
+    /// # Errors
+    /// `Locked` if the file is in use.
+    pub(super) fn remove_unless_locked(&mut self, (parent, name): Location) -> Result<()> {
+        let commits = self.history.commits;
         let mode = Unlink::File;
         let unlink = Op::Unlink { parent, name, mode };
         commits.check_locks(self.batches.actor(), std::slice::from_ref(&unlink))?;

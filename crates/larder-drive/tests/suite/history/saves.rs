@@ -389,6 +389,40 @@ fn a_restored_database_does_not_keep_a_newer_log() {
 }
 
 #[test]
+fn a_restored_database_gets_the_log_of_that_time() {
+    const LOG: &str = "\x37\x7f\x06rows";
+    for ending in [
+        "put /a 2; rm /a-wal",
+        "put /a-wal \x37\x7f\x06later",
+        "put /a 2; put /a-wal \x37\x7f\x06later",
+        "rm /a; rm /a-wal",
+    ] {
+        let mut f = Fixture::new();
+        f.run_script(&format!("put /a 1; put /a-wal {LOG}"));
+        let before = RestorePoint::At(f.drive.now());
+        f.run_script(ending);
+
+        f.restore("/a", before, Some("/b")).expect(ending);
+        f.restore("/a", before, None).expect(ending);
+        for path in ["/a-wal", "/b-wal"] {
+            assert_eq!(f.tree()[path].as_deref(), Some(LOG), "{ending}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_database_comes_back_with_its_own_log() {
+    for ending in ["rm /a-wal", "put /a 2; put /a-wal \x37\x7f\x06other"] {
+        let mut f = Fixture::new();
+        f.run_script("put /a 1; put /a-wal \x37\x7f\x06rows; rm /a");
+        f.run_script(ending);
+
+        f.restore("/a", RestorePoint::Latest, None).expect(ending);
+        assert_eq!(f.tree()["/a-wal"].as_deref(), Some("\x37\x7f\x06rows"));
+    }
+}
+
+#[test]
 fn a_log_is_restored_only_next_to_its_own_version_of_the_database() {
     for ending in ["rm /a-wal", "put /a-wal \x37\x7f\x06later"] {
         let mut f = Fixture::new();
