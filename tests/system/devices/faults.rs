@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -229,7 +230,14 @@ fn slow_drip_server_delays_reads_only_until_the_deadline() {
             let _ = never.recv_timeout(Duration::from_millis(50));
         }
     });
+    let file = fs::File::open(world.file("big")).expect("the file opens");
     world.proxy.redirect(Some(dripping));
+    // A small read in the middle of a file asks for a slice of a chunk.
+    let small_read = world
+        .clock()
+        .fast_forward(|| file.read_at(&mut [0; 1], 5 * MIB));
+    assert_eq!(errno(small_read), Some(libc::ETIMEDOUT));
+    drop(file);
     world.assert_read_times_out("big");
     assert!(world.device.json(&["status"], 30)["mounts"].is_array());
     world.proxy.redirect(Some(world.server().address()));

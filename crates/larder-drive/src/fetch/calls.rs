@@ -394,7 +394,8 @@ impl FetchState {
         let is_unreachable = error.is_hosted_elsewhere() && self.is_device();
         for (request, FileChunk { id, .. }) in &unsatisfied {
             tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
-            scheduler.readers.record_failure(id, is_unreachable);
+            let key = call.slices.get(request).map_or(*id, slices::key);
+            scheduler.readers.record_failure(&key, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
 
