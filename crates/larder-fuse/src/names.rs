@@ -77,7 +77,13 @@ impl View {
         if self.is_reserved(parent, &name) {
             return Err(fuser::Errno::EACCES.into());
         }
-        Ok((parent, name))
+
+        let location = (parent, name);
+        if self.is_retired(&location) {
+            // The desktop then tries the next name.
+            return Err(fuser::Errno::EEXIST.into());
+        }
+        Ok(location)
     }
 
     /// Looks up `name`. Returns [`negative_entry`] if it does not exist.

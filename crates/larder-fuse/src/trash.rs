@@ -146,10 +146,17 @@ impl View {
             self.remove_node(OTHER_MOUNT, &at, filled)?;
             if at.0 == trash.files {
                 let info = (trash.info, info_name(&at.1)?);
+                self.trashes().retired.lock().insert(info.clone());
                 existing(self.remove_node(OTHER_MOUNT, &info, filled))?;
             }
         }
         Ok(())
+    }
+
+    /// Returns true if `at` is a `.trashinfo` file whose name must not be used again.
+    pub(crate) fn is_retired(&self, at: &Location) -> bool {
+        self.top_folder()
+            .is_some_and(|top| top.trashes.retired.lock().contains(at))
     }
 
     /// Returns a name for an entry that no other entry has, and that no desktop has reserved.
@@ -160,6 +167,7 @@ impl View {
         for name in [original.clone(), original.with_label(&unique)?] {
             if let Ok(info) = info_name(&name)
                 && existing(catalog.lookup(trash.info, &info))?.is_none()
+                && !self.is_retired(&(trash.info, info))
                 && existing(catalog.lookup(trash.files, &name))?.is_none()
             {
                 return Ok(name);

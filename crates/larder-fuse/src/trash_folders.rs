@@ -1,7 +1,7 @@
 //! Tracks what the nodes of a mount's drive in memory stand for in a desktop's trash. `trash`
 //! handles the requests for them.
 
-use larder_core::NodeId;
+use larder_core::{Location, NodeId};
 use larder_drive::Drive;
 use larder_drive::desktop_trash::TrashItem;
 use parking_lot::{Mutex, RwLock};
@@ -14,6 +14,10 @@ pub(crate) struct Trashes {
     pub(crate) nodes: RwLock<HashMap<NodeId, TrashNode>>,
     /// The folders that have been filled. The lock is held during every change to a trash.
     pub(crate) filled: Mutex<HashSet<NodeId>>,
+    /// The `.trashinfo` files of entries that were restored elsewhere or have expired. The desktop
+    /// is not notified and keeps
+    /// their original paths, so it would restore a new entry with such a name to the wrong place.
+    pub(crate) retired: Mutex<HashSet<Location>>,
 }
 
 #[derive(Clone)]

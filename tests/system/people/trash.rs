@@ -485,3 +485,28 @@ fn late_work_brings_back_nothing_else_of_a_trashed_folder() {
     laptop.stop();
     world.shut_down(Vec::new());
 }
+
+/// The desktop remembers the original path of each name in the trash, until it sees that name go.
+#[test]
+fn the_name_of_an_entry_that_was_restored_elsewhere_is_not_used_again() {
+    let Some(world) = start_world() else { return };
+    let laptop = Laptop::start(&world);
+    let env = &laptop.env;
+    trash(env, &doc(env, "a.txt"));
+    laptop.push();
+    world
+        .server_env
+        .run(&["restore", "home/docs/a.txt"], TIMEOUT_SECS)
+        .ok();
+    assert!(eventually(
+        || doc(env, "a.txt").exists() && names(&in_trash(env, "files")).is_empty()
+    ));
+
+    let other = env.mount_point().join("private/a.txt");
+    fs::write(&other, "secret").expect("the file is written");
+    trash(env, &other);
+    assert_eq!(names(&in_trash(env, "files")), ["a.2.txt"]);
+    restore(env, "a.2.txt");
+    assert!(other.exists());
+    laptop.stop();
+}
