@@ -213,7 +213,12 @@ impl Filesystem for Adapter {
         let caller = self.0.caller(req, ino);
         let op = self.0.operation(Op::Open, ino, req);
         self.0.open(op, flags.0, move |view, op| {
-            reply.send(op.run(|| view.open(&caller, ino.0, flags.0)));
+            let opened = || view.open(&caller, ino.0, flags.0);
+            if view.is_offline_without(ino.0, flags.0) {
+                op.open_if_readable(opened, move |opened| reply.send(opened));
+            } else {
+                reply.send(op.run(opened));
+            }
         });
     }
 

@@ -15,7 +15,9 @@ use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
 use larder_core::NodeId;
 use larder_drive::backpressure::SpaceNeed;
 use larder_drive::fetch::ReadContext;
-use larder_drive::{Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
+use larder_drive::{
+    Allocate, FileOffset, Handle, Inode, LocalState, Mount, NewMode, OpenFlags, Seek,
+};
 
 /// Maximum number of bytes per copy_file_range request. The reply's length field has 32 bits, and
 /// callers continue after a short copy.
@@ -159,6 +161,22 @@ impl View {
         self.invalidator.on_open(inode);
         self.running_executables.on_open(inode, handle, raw_flags);
         Ok((handle, self.open_flags(node, flags)))
+    }
+
+    /// Returns true for a read-only open of a file that is not cached at all, while the server is
+    /// unreachable. That open should fail if reading will, because a program that copies the file
+    /// empties its destination in between.
+    pub(crate) fn is_offline_without(&self, ino: u64, raw_flags: i32) -> bool {
+        let is_offline = self
+            .drive
+            .fetcher()
+            .is_some_and(|fetcher| !fetcher.is_connected());
+        if !is_offline || !is_read_only(raw_flags) {
+            return false;
+        }
+        let file = self.mount.inode_node(Inode(ino));
+        let state = file.and_then(|file| self.drive.local_state(&file));
+        matches!(state, Ok((LocalState::OnlineOnly, _)))
     }
 
     /// Checks that a file has an execute bit, as execve(2) would. File managers ask this before

@@ -17,11 +17,11 @@ use crate::threads::request_readers::RequestReaders;
 use crate::view::{Access, View};
 use crate::views::Views;
 use bytes::Bytes;
-use fuser::{Errno, INodeNo, Request};
+use fuser::{Errno, FopenFlags, INodeNo, Request};
 use larder_core::{Error, ErrorKind};
 use larder_drive::backpressure::{Admission, SpaceNeed, SpaceRequest};
 use larder_drive::fetch::{ProcessLookup, ReadContext};
-use larder_drive::{Actor, FileOffset, Inode, StartedRead};
+use larder_drive::{Actor, FileOffset, Handle, Inode, StartedRead};
 use std::any::Any;
 use std::ffi::OsStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -148,6 +148,35 @@ impl Operation {
         catch_unwind(AssertUnwindSafe(|| self.while_connected(work))).unwrap_or_else(|panic| {
             Err(Error::internal(format!("panicked: {}", panic_message(&*panic))).into())
         })
+    }
+
+    /// Runs `open`, but replies only once the file's first byte has been read, or has failed.
+    pub(crate) fn open_if_readable(
+        self,
+        open: impl FnOnce() -> FuseResult<(Handle, FopenFlags)>,
+        reply: impl FnOnce(Result<(Handle, FopenFlags), Errno>) + Send + 'static,
+    ) {
+        let (handle, flags) = match self.begin(open) {
+            Ok(opened) => opened,
+            Err(failure) => return reply(self.run(|| Err(failure))),
+        };
+        let Ok(StartedRead::Partial(read)) =
+            self.view.mount.start_read(handle, 0, 1, self.context())
+        else {
+            return reply(self.run(|| Ok((handle, flags))));
+        };
+
+        read.fetch_missing(move |parts| {
+            let Err(error) = parts else {
+                return reply(self.run(|| Ok((handle, flags))));
+            };
+            // The kernel never learns of the handle. Closing it must not block the fetcher.
+            let pool = self.view.shared.content_pool.clone();
+            pool.run(Box::new(move || {
+                let _ = self.view.release(self.ino, handle.0);
+                reply(self.run(|| Err(errno::from_read_error(error))));
+            }));
+        });
     }
 
     /// Runs `work` in a span of its own. A panic fails only this request, with EIO.

@@ -297,8 +297,8 @@ fn offline_reads_succeed_only_for_cached_files() {
 
 /// Starts a read that has to wait for the server. The thread returns the read's errno.
 fn spawn_read(world: &RemoteWorld, name: &str) -> JoinHandle<Option<i32>> {
-    let mut file = File::open(world.file(name)).expect("the file opens");
-    spawn_blocked(move || errno(file.read(&mut [0; 4096])))
+    let path = world.file(name);
+    spawn_blocked(move || errno(File::open(path).and_then(|mut file| file.read(&mut [0; 4096]))))
 }
 
 #[test]
