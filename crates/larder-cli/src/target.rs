@@ -309,6 +309,26 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     Ok((source, target))
 }
 
+/// Returns the path that `argument` leads to, if it goes through a symlink. Commands that act on
+/// content use this, because a symlink has none.
+pub fn follow_symlinks(argument: &Path) -> PathBuf {
+    // `PROJECT/PATH` is not a local path, even if a local symlink has that name.
+    let names_project = DriveTarget::resolve(argument).is_ok_and(|target| target.source.is_none())
+        && DriveTarget::find(argument).is_ok_and(|target| target.source.is_some());
+    let has_symlink = || {
+        argument
+            .ancestors()
+            .any(|path| path.components().as_path().is_symlink())
+    };
+    if !names_project
+        && has_symlink()
+        && let Ok(resolved) = argument.canonicalize()
+    {
+        return resolved;
+    }
+    argument.to_owned()
+}
+
 /// Returns the data directory of the device whose mount contains `path` or is at `path`.
 ///
 /// # Errors

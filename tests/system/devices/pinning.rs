@@ -8,7 +8,7 @@ use crate::support::remote::{MIB, RemoteWorld, errno};
 use crate::support::server::Server;
 use crate::support::{eventually, is_root, skip, within};
 use rustix::io::Errno;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -525,5 +525,59 @@ fn only_the_server_can_end_a_wait_for_pins() {
     let waited = world.device.run(&["pin", "--wait", "--timeout", "2"], 60);
     assert_eq!(waited.code(), 1, "{waited}");
     assert_eq!(pin_state(&world), "complete");
+    world.shut_down(device);
+}
+
+#[test]
+fn commands_act_on_the_target_of_a_symlink() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "trip", &[]);
+    world.put("trip/ticket", &world.random_bytes(MIB));
+    let device = world.mount();
+    std::os::unix::fs::symlink("trip", world.file("current")).expect("the symlink is created");
+
+    for name in ["current", "current/"] {
+        assert_eq!(run_json(&world, "pin", name)["rules"], json!(["pin /trip"]));
+        wait_until_cached(&world, "trip");
+        assert_eq!(run_json(&world, "unpin", name)["rules"], json!([]));
+        run_json(&world, "free", name);
+        assert_eq!(missing_bytes(&world, "trip"), MIB);
+    }
+    run_json(&world, "fetch", "current/ticket");
+    wait_until_cached(&world, "trip");
+
+    let paused = world
+        .device
+        .run(&["pause", &world.file("current").to_string_lossy()], 60);
+    assert!(
+        paused.code() != 0 && paused.stderr.contains("symlink"),
+        "{paused}"
+    );
+    world.shut_down(device);
+}
+
+#[test]
+fn an_offline_copy_of_an_uncached_file_leaves_its_destination_alone() {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
+        return;
+    };
+    world.put("thesis", &world.random_bytes(MIB));
+    let device = world.mount();
+    assert!(world.file("thesis").exists());
+    world.proxy.redirect(None);
+    world.assert_read_times_out("thesis");
+
+    let destination = world.device.path("draft");
+    fs::write(&destination, "mine").expect("the file is written");
+    let copied = world
+        .clock()
+        .fast_forward(|| fs::copy(world.file("thesis"), &destination));
+    assert_eq!(errno(copied), Some(libc::ETIMEDOUT));
+    assert_eq!(fs::read(&destination).expect("the file is read"), b"mine");
+
+    world.proxy.redirect(Some(world.server().address()));
+    assert!(eventually(|| world.read("thesis").is_ok()));
     world.shut_down(device);
 }

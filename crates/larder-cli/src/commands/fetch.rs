@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{count, size};
-use crate::target::remote;
+use crate::target::{follow_symlinks, remote};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client;
@@ -37,7 +37,7 @@ impl FetchArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from [`send_to_mount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&self.path)?;
+        let (data, target) = remote(&follow_symlinks(&self.path))?;
         let request = ControlRequest::Fetch {
             path: target.bytes(),
             priority: self.priority,

@@ -5,7 +5,7 @@ use crate::commands::push::add_device_problems;
 use crate::commands::rules::send_and_print;
 use crate::context::CliContext;
 use crate::output::Fields;
-use crate::target::remote;
+use crate::target::{follow_symlinks, remote};
 use crate::{device_process, escape, progress, screen, transfer_text};
 use clap::{ArgGroup, Args};
 use larder_core::Result;
@@ -55,7 +55,7 @@ impl PinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if let Some(path) = &self.path {
-            let (data, target) = remote(path)?;
+            let (data, target) = remote(&follow_symlinks(path))?;
             let request = ControlRequest::Pin {
                 path: target.bytes(),
             };

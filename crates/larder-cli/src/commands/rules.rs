@@ -4,7 +4,7 @@
 use crate::context::CliContext;
 use crate::escape;
 use crate::output::size;
-use crate::target::{mounted, only, remote};
+use crate::target::{follow_symlinks, mounted, only, remote};
 use clap::{Args, Subcommand};
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::control::client;
@@ -128,7 +128,7 @@ impl UnpinArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&self.path)?;
+        let (data, target) = remote(&follow_symlinks(&self.path))?;
         send_and_print(
             context,
             Some(data),

@@ -4,7 +4,7 @@
 use super::fetches::not_remote_error;
 use super::handlers::RequestHandler;
 use super::protocol::TransferPath;
-use larder_core::{DrivePath, NodeId, Result};
+use larder_core::{DrivePath, Error, NodeId, NodeKind, Result};
 use larder_device::device::Device;
 use larder_device::problems::{self, DeviceProblem};
 use larder_device::transfers::{self, local_target, node_target};
@@ -142,6 +142,10 @@ impl RequestHandler {
             Some(TransferPath::Drive(path)) => {
                 let session = session()?;
                 let node = session.drive.resolve(&DrivePath::parse(path.clone())?)?;
+                if node.kind == NodeKind::Symlink {
+                    return Err(Error::invalid("a symlink has no transfers")
+                        .with_hint("give the path that it points to"));
+                }
                 Some(node_target(&session, node.id))
             }
             None if selected.is_some() => Some(node_target(&*session()?, NodeId::ROOT)),
