@@ -17,7 +17,7 @@ const DEFAULT_MAX_FILES: u64 = 1000;
 const ALWAYS_ALLOWED_FILES: u64 = 20;
 /// Tells the user how to confirm that the deletions are intended. `--watch` is excluded because a
 /// watching process would keep the override for all later runs.
-pub const CONFIRMATION_HINT: &str = "if that is right, run the same sync once with --max-delete 100 and without --watch, which \
+const CONFIRMATION_HINT: &str = "if that is right, run the same sync once with --max-delete 100 and without --watch, which \
      replaces or deletes these files on the other side";
 /// A run aborts if every file has changed since the last run and there are at least this many
 /// files.
@@ -79,13 +79,13 @@ impl MaxDelete {
             if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts)
             {
                 reasons.push(format!(
-                    "the folder {} is empty now",
+                    "the folder {} is empty now; {CONFIRMATION_HINT}",
                     describe_side(side.other())
                 ));
             } else if !is_always_allowed && !self.allows(deleted, base_counts.files) {
                 let files = base_counts.files;
                 reasons.push(format!(
-                    "{deleted} of {files} files would be deleted {}",
+                    "{deleted} of {files} files would be deleted {}; {CONFIRMATION_HINT}",
                     describe_side(side)
                 ));
             } else {

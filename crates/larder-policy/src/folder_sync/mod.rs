@@ -27,7 +27,7 @@ mod simulation;
 
 pub use aliases::{LocalAliases, RealNames, alias_candidates};
 pub use folder_times::FolderTimes;
-pub use max_delete::{CONFIRMATION_HINT, ItemCounts, MaxDelete};
+pub use max_delete::{ItemCounts, MaxDelete};
 pub use path::TreePath;
 pub use plan::{Options, SyncAction, SyncPlan, conflict_copy_path, plan};
 pub use renames::{detect_renames, files_to_read};

@@ -364,7 +364,11 @@ fn safeguards_count_the_files_of_a_recreated_folder_as_changed() {
     let preview = one.open().preview().expect("the folders are compared");
     assert_eq!(
         preview.warnings,
-        ["50 of 151 files would be deleted at the server"]
+        [
+            "50 of 151 files would be deleted at the server; if that is right, run the same sync once \
+          with --max-delete 100 and without --watch, which replaces or deletes these files on the \
+          other side"
+        ]
     );
 
     rebuild(100, "encrypted");
