@@ -214,6 +214,20 @@ test("a file that is added again during its upload is sent once", async ({
   await expect.poll(() => namesIn("home", "Twice")).toEqual(["twice.txt"]);
 });
 
+test("a file that its owner has deleted can be sent again", async ({ server, folder, openLink, namesIn }) => {
+  await server.send("MKCOL", "/dav/home/Again");
+  const path = join(folder, "contract.txt");
+  await writeFile(path, "signed");
+  const page = await openLink({ path: "Again", kind: "upload" });
+  await addAsGuest(page, [path]);
+  await expect(page.getByText("1 file arrived")).toBeVisible();
+  await server.send("DELETE", "/dav/home/Again/contract.txt");
+
+  await page.reload();
+  await addAsGuest(page, [path]);
+  await expect.poll(() => namesIn("home", "Again")).toEqual(["contract.txt"]);
+});
+
 test("an upload that has lost its connection says so, and fits a phone", async ({ server, openLink }) => {
   const path = "Photos and videos of the summer party at the lake";
   await server.send("MKCOL", `/dav/home/${path}`);

@@ -13,6 +13,8 @@ export interface Target {
   path: string;
   /** The display name. */
   name: string;
+  /** True if an upload whose name is taken gets a numbered name, without a prompt. */
+  keepsBoth?: boolean;
 }
 
 export interface Change {

@@ -1,6 +1,6 @@
 // Uploads through a share link, with the members' queue and a list of which files have arrived.
 
-import { For, Show, createSignal, untrack } from "solid-js";
+import { For, Show, createEffect, createSignal, untrack } from "solid-js";
 import { Problem } from "../api/client";
 import { checkConnection } from "../api/events";
 import { Icon } from "../components/icon";
@@ -21,6 +21,8 @@ const texts = () => featureTexts().guests.uploads;
 
 /** Further files are only counted. */
 const MAX_LISTED_FILES = 1000;
+/** Starts the keys in `sessionStorage` that stand for files that this tab has sent. */
+const SENT_PREFIX = "sent\n";
 
 interface ArrivedFile {
   file: File;
@@ -61,6 +63,12 @@ export function GuestUploads(props: { link: GuestLink }) {
   const isBusy = () => progress().files > progress().done + rejected().length;
   // The first files can arrive before the progress counts the others.
   const hasResult = () => !isBusy() && !isSending() && arrived().length + rejected().length > 0;
+
+  // Once nothing is left to resume, adding a file again sends it again, because its owner may have deleted it.
+  createEffect(() => {
+    if (hasResult() && rejected().length + interrupted().length === 0) forgetSentFiles();
+  });
+
   return (
     <>
       <DropZone />
@@ -108,7 +116,7 @@ function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
     async upload(upload, signal, onProgress) {
       // Remember what this tab has sent, so that adding the same files after a reload creates no duplicates.
       const { project, path, file } = upload;
-      const key = ["sent", project, path, file.size, file.lastModified].join("\n");
+      const key = SENT_PREFIX + [project, path, file.size, file.lastModified].join("\n");
       // The same file may have been added twice.
       while (running.has(key)) await running.get(key)!.catch(() => {});
       const wasSentEarlier = sessionStorage.getItem(key) !== null;
@@ -127,6 +135,12 @@ function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
       onArrived({ file, wasSentEarlier });
     },
   });
+}
+
+function forgetSentFiles() {
+  for (const key of Object.keys(sessionStorage)) {
+    if (key.startsWith(SENT_PREFIX)) sessionStorage.removeItem(key);
+  }
 }
 
 /** The members' error messages suggest steps that guests cannot take. */

@@ -262,7 +262,7 @@ export const core: CoreTexts = {
     conflicts: {
       title: (n) => (n === 1 ? "1 Datei gibt es schon" : `${formatNumber(n)} Dateien gibt es schon`),
       safe: (days) =>
-        `Nichts geht verloren: Ersetzte Dateien bleiben${days ? ` ${formatNumber(days)} Tage` : ""} als Versionen.`,
+        `Ersetzte Dateien bleiben ${days ? `${formatNumber(days)} Tage` : "eine Zeit lang"} als Versionen.`,
       newer: (time) => `Deine ist ${time} neuer`,
       older: (time) => `Deine ist ${time} älter`,
       folder: "Hier ist das ein Ordner",
@@ -772,7 +772,7 @@ export const features: FeatureTexts = {
     },
     conflictsCard: {
       title: "An zwei Orten geändert. Welche Datei gilt?",
-      note: "Nichts geht verloren: Die andere bleibt als Version oder gelöschte Datei.",
+      note: "Die andere bleibt eine Zeit lang als Version oder gelöschte Datei.",
       copy: "Konfliktkopie:",
       deleted: "Behalten, obwohl es jemand gelöscht oder verschoben hat.",
       recovered: "Konnte nicht an seinem Ort gespeichert werden:",

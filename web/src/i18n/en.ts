@@ -264,7 +264,7 @@ export const core = {
     conflicts: {
       title: (n: number) => (n === 1 ? "1 file already exists" : `${formatNumber(n)} files already exist`),
       safe: (days?: number) =>
-        `Nothing is lost: replaced files stay as earlier versions${days ? ` for ${formatNumber(days)} days` : ""}.`,
+        `Replaced files stay as earlier versions for ${days ? `${formatNumber(days)} days` : "a limited time"}.`,
       newer: (time: string) => `Yours is newer by ${time}`,
       older: (time: string) => `Yours is older by ${time}`,
       folder: "A folder has this name",
@@ -772,7 +772,7 @@ export const features = {
     },
     conflictsCard: {
       title: "Changed in two places. Which version do you want?",
-      note: "Nothing is lost: the other one is kept as an earlier version or a deleted file.",
+      note: "The other one is kept for a limited time, as an earlier version or a deleted file.",
       copy: "Conflict copy:",
       deleted: "Kept, although someone deleted or moved it.",
       recovered: "Could not be saved in its place:",

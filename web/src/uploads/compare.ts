@@ -14,13 +14,13 @@ const MAX_NUMBERED_NAMES = 20;
 export type Lookup = (project: string, paths: string[]) => Promise<(Entry | null)[]>;
 
 /**
- * Returns true if a file matches the server's entry. As in rsync, equal size and modification time are enough. If
- * the times differ, the hashes decide, provided that the server knows its hash.
+ * Returns true if a file matches the server's entry. Modification times decide only if the server does not know its
+ * hash, because programs such as VeraCrypt change a file without changing its size or time.
  */
 export async function isIdentical(file: File, entry: Entry): Promise<boolean> {
   if (entry.type === "folder" || entry.size !== file.size) return false;
-  if (Date.parse(entry.modified_at) === file.lastModified) return true;
-  return Boolean(entry.hash) && (await hashFile(file)) === entry.hash;
+  if (entry.hash) return (await hashFile(file)) === entry.hash;
+  return Date.parse(entry.modified_at) === file.lastModified;
 }
 
 async function hashFile(file: File): Promise<string> {

@@ -292,6 +292,20 @@ describe("existing files", () => {
     expect(await progress()).toMatchObject({ identical: 2, added: 0, isDone: true });
   });
 
+  test("a file with the same size and time, but another hash, is a conflict", async () => {
+    const { queue, add } = setUp({ onServer: { a: entry({ hash: "00" }) } });
+    await add(files("a"));
+    expect(queue.prompts()).toMatchObject([{ conflicts: [{ path: "a" }] }]);
+  });
+
+  test("a target that keeps both files never replaces one", async () => {
+    const { queue, inFlight } = setUp({ onServer: { "a.jpg": entry({ size: 1 }) } });
+    await queue.add({ files: files("a.jpg"), entries: [], handles: [] }, { ...TARGET, keepsBoth: true });
+    await advance();
+    expect(queue.prompts()).toEqual([]);
+    expect(inFlight()).toEqual(["a (2).jpg"]);
+  });
+
   test("new files start while one prompt covers all conflicts", async () => {
     const onServer = {
       a: entry({ size: 1 }),

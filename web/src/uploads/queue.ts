@@ -200,6 +200,11 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       else conflicts.push(conflict);
     }
     if (conflicts.length === 0) return;
+    if (batch.target.keepsBoth) {
+      await resolveConflicts(batch, conflicts, () => "keep_both");
+      return;
+    }
+
     const prompt: ConflictPrompt = {
       target: batch.target,
       conflicts,
