@@ -1,4 +1,4 @@
-// Lists the user's devices, which each have their own page, and app passwords.
+// Lists the user's devices, which each have their own page, their browsers, and their app passwords.
 
 import { For, Show, onMount } from "solid-js";
 import { route, pageUrl } from "../router";
@@ -12,6 +12,7 @@ import { openMenu } from "../components/menu";
 import { attempt } from "../components/toasts";
 import { Skeleton } from "../components/states";
 import { featureTexts } from "../i18n/features";
+import { SessionsCard } from "../settings/sessions";
 import { AddDevice } from "./add-device";
 import { DevicePage } from "./device-page";
 import "./devices.css";
@@ -57,6 +58,7 @@ function AllDevices() {
             </For>
           </Card>
           <TransfersCard devices={devices() ?? []} />
+          <SessionsCard />
           <Card title={texts().apps} note={texts().appsNote}>
             <For each={tokensOfKind("app")} fallback={<li class="muted">{texts().noApp}</li>}>
               {(token) => <TokenRow token={token} />}

@@ -1506,6 +1506,7 @@ export const features: FeatureTexts = {
     },
     sessions: {
       title: "Wo du angemeldet bist",
+      note: "Browser auf Computern und Telefonen. Dort erstellte Links gelten nach dem Abmelden weiter.",
       everywhere: "Überall abmelden",
       here: "Dieser Browser",
       used: (time, address) => `Zuletzt benutzt: ${time}` + (address && ` von ${address}`),

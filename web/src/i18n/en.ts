@@ -1490,6 +1490,7 @@ export const features = {
     },
     sessions: {
       title: "Where you are logged in",
+      note: "Browsers on computers and phones. Links that were made there keep working after a logout.",
       everywhere: "Log out everywhere",
       here: "This browser",
       used: (time: string, address: string) => `Last used ${time}` + (address && ` from ${address}`),

@@ -12,7 +12,7 @@ type Session = Schemas["SessionEntry"];
 
 const texts = () => featureTexts().settings.sessions;
 
-export function SessionsCard(props: { refreshKey: number }) {
+export function SessionsCard(props: { refreshKey?: number }) {
   const [sessions, { refetch }] = createResource(async () => {
     const query = { limit: 1000 };
     return (await api.get("/api/auth/sessions", { query })).items;
@@ -44,6 +44,7 @@ export function SessionsCard(props: { refreshKey: number }) {
   return (
     <Card
       title={texts().title}
+      note={texts().note}
       action={
         <button class="btn" onClick={revokeAll}>
           {texts().everywhere}

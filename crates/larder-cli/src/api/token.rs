@@ -169,7 +169,8 @@ fn format_created(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> S
 
 fn format_tokens(tokens: &[TokenEntry]) -> String {
     if tokens.is_empty() {
-        return "No devices or app passwords. Add an app password with `larder access add`.\n"
+        return "No devices or app passwords. Add an app password with `larder access add`.\n\
+                Browsers that are logged in are listed under Devices in the web app.\n"
             .to_owned();
     }
 

@@ -253,6 +253,11 @@ impl UserCommand {
                 if !is_quiet && token_count > 0 {
                     output::print(&remaining_tokens_note(&name, token_count));
                 }
+                if !is_quiet && revoke_devices {
+                    output::print(&format!(
+                        "Share links that {name} has made keep working until they are removed.\n"
+                    ));
+                }
                 if !is_quiet && passkeys + identities > 0 {
                     let passkeys = output::count(passkeys as u64, "passkey");
                     let identities = output::count(identities as u64, "linked provider account");
