@@ -59,7 +59,10 @@ def copy(message, content):
 
 def file_link(label, path):
     """Returns a widget that opens a file."""
-    return Gtk.LinkButton(label=label, uri=Gio.File.new_for_path(path).get_uri())
+    link = Gtk.LinkButton(label=label, uri=Gio.File.new_for_path(path).get_uri())
+    # The tooltip would show the escaped URI, and cover the buttons below.
+    link.set_has_tooltip(False)
+    return link
 
 
 def _label(content):
