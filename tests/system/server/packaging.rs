@@ -325,7 +325,10 @@ impl Notifications {
             .0
             .recv(&mut bytes)
             .expect("the service sent its status in time");
-        String::from_utf8_lossy(&bytes[..length]).into_owned()
+        // The final newline is optional. Source: sd_notify(3).
+        String::from_utf8_lossy(&bytes[..length])
+            .trim_end()
+            .to_owned()
     }
 
     /// Consumes a pending notification, and returns true if there was one.

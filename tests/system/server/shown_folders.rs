@@ -116,7 +116,8 @@ fn files_are_served_without_being_stored_or_changed() {
             .collect()
     };
     assert_eq!(names("/api/search?q=notes"), ["notes"]);
-    assert_eq!(names("/api/photos"), ["dot.gif", "new.jpg", "old.jpg"]);
+    // The GIF is as small as an icon.
+    assert_eq!(names("/api/photos"), ["new.jpg", "old.jpg"]);
     let segments = fs::read_dir(env.data_dir().join("segments"))
         .expect("the folder is listed")
         .flatten();

@@ -136,12 +136,15 @@ fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
     fs::create_dir(&empty).expect("the folder is created");
     let first = publish(&device.env, &empty);
     // The process opens the folder's project only after it has reported that it is ready.
-    let add_rule = || {
-        device
-            .env
-            .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
+    let exclude = |pattern| {
+        let add_rule = || {
+            device
+                .env
+                .run(&["rules", "add", "exclude", pattern], TIMEOUT_SECS)
+        };
+        assert!(eventually(|| add_rule().code() == 0));
     };
-    assert!(eventually(|| add_rule().code() == 0));
+    exclude("*.key");
     drop(first);
 
     fs::create_dir(device.path("in")).expect("the folder is created");
@@ -157,10 +160,7 @@ fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
     }
 
     // New patterns also apply to folders that have not changed, and to files that a rule hides.
-    device
-        .env
-        .run(&["rules", "add", "exclude", "film"], TIMEOUT_SECS)
-        .ok();
+    exclude("film");
     device.write(".larderignore", "film");
     assert!(eventually(|| has("in/b.env") && !has("in/film")));
     assert!(!has("a.key"));

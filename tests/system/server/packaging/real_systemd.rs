@@ -67,7 +67,10 @@ fn follow(page: &str, stage: &str) {
     };
 
     let page = std::fs::read_to_string(format!("{REPOSITORY}/{page}")).expect("the page is read");
-    std::fs::write(root.path("commands"), commands_in(&page)).expect("the file is written");
+    // `examples/tour.sh` plays the transcript that opens the README.
+    let start = page.find("## Quick start").unwrap_or(0);
+    std::fs::write(root.path("commands"), commands_in(&page[start..]))
+        .expect("the file is written");
     std::fs::create_dir(root.path("src")).expect("the folder is created");
     let mut copy = Command::new("cp");
     copy.args(["-r", &format!("{REPOSITORY}/systemd")])
