@@ -160,23 +160,28 @@ impl Operation {
             Ok(opened) => opened,
             Err(failure) => return reply(self.run(|| Err(failure))),
         };
-        let Ok(StartedRead::Partial(read)) =
-            self.view.mount.start_read(handle, 0, 1, self.context())
-        else {
-            return reply(self.run(|| Ok((handle, flags))));
-        };
-
-        read.fetch_missing(move |parts| {
-            let Err(error) = parts else {
-                return reply(self.run(|| Ok((handle, flags))));
-            };
-            // The kernel never learns of the handle. Closing it must not block the fetcher.
-            let pool = self.view.shared.content_pool.clone();
-            pool.run(Box::new(move || {
+        let view = self.view.clone();
+        let context = self.context();
+        let pool = view.shared.content_pool.clone();
+        let finish = move |first_byte: Result<Vec<Bytes>, Error>| match first_byte {
+            Ok(_) => reply(self.run(|| Ok((handle, flags)))),
+            Err(error) => {
+                // The kernel never learns of the handle.
                 let _ = self.view.release(self.ino, handle.0);
                 reply(self.run(|| Err(errno::from_read_error(error))));
-            }));
-        });
+            }
+        };
+
+        // Closing a handle can block, so `finish` always runs in the pool.
+        match view.mount.start_read(handle, 0, 1, context) {
+            Ok(StartedRead::Partial(read)) => {
+                read.fetch_missing(move |parts| pool.run(Box::new(move || finish(parts))));
+            }
+            // For example, the manifest of a large file has to be fetched first.
+            _ => pool.run(Box::new(move || {
+                finish(view.mount.read_with_context(handle, 0, 1, context));
+            })),
+        }
     }
 
     /// Runs `work` in a span of its own. A panic fails only this request, with EIO.

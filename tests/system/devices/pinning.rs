@@ -564,18 +564,22 @@ fn an_offline_copy_of_an_uncached_file_leaves_its_destination_alone() {
         return;
     };
     world.put("thesis", &world.random_bytes(MIB));
+    // The manifest of this file has pages.
+    world.put("film", &world.random_bytes(32 * MIB));
     let device = world.mount();
-    assert!(world.file("thesis").exists());
+    assert!(world.file("thesis").exists() && world.file("film").exists());
     world.proxy.redirect(None);
     world.assert_read_times_out("thesis");
 
     let destination = world.device.path("draft");
     fs::write(&destination, "mine").expect("the file is written");
-    let copied = world
-        .clock()
-        .fast_forward(|| fs::copy(world.file("thesis"), &destination));
-    assert_eq!(errno(copied), Some(libc::ETIMEDOUT));
-    assert_eq!(fs::read(&destination).expect("the file is read"), b"mine");
+    for name in ["thesis", "film"] {
+        let copied = world
+            .clock()
+            .fast_forward(|| fs::copy(world.file(name), &destination));
+        assert_eq!(errno(copied), Some(libc::ETIMEDOUT), "{name}");
+        assert_eq!(fs::read(&destination).expect("the file is read"), b"mine");
+    }
 
     world.proxy.redirect(Some(world.server().address()));
     assert!(eventually(|| world.read("thesis").is_ok()));
