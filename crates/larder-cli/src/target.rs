@@ -309,24 +309,27 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     Ok((source, target))
 }
 
-/// Returns the path that `argument` leads to, if it goes through a symlink. Commands that act on
-/// content use this, because a symlink has none.
-pub fn follow_symlinks(argument: &Path) -> PathBuf {
+/// Returns the path that `argument` leads to, if it goes through a symlink in or into a mount.
+/// Commands that act on content use this, because a symlink has none.
+///
+/// # Errors
+/// `NotFound` for a dangling symlink in a mount.
+pub fn follow_symlinks(argument: &Path) -> Result<PathBuf> {
+    let has_source = |found: Result<DriveTarget>| found.is_ok_and(|found| found.source.is_some());
+    let is_in_mount = has_source(DriveTarget::resolve(argument));
     // `PROJECT/PATH` is not a local path, even if a local symlink has that name.
-    let names_project = DriveTarget::resolve(argument).is_ok_and(|target| target.source.is_none())
-        && DriveTarget::find(argument).is_ok_and(|target| target.source.is_some());
-    let has_symlink = || {
-        argument
-            .ancestors()
-            .any(|path| path.components().as_path().is_symlink())
-    };
-    if !names_project
-        && has_symlink()
-        && let Ok(resolved) = argument.canonicalize()
-    {
-        return resolved;
+    let names_project = !is_in_mount && has_source(DriveTarget::find(argument));
+    // Rebuilding a path drops its trailing slash, which would follow the symlink.
+    let is_symlink = |path: &Path| path.components().as_path().is_symlink();
+    if names_project || !argument.ancestors().any(is_symlink) {
+        return Ok(argument.to_owned());
     }
-    argument.to_owned()
+
+    match argument.canonicalize() {
+        Ok(resolved) if is_in_mount || has_source(DriveTarget::resolve(&resolved)) => Ok(resolved),
+        Err(error) if is_in_mount => Err(Error::io(argument.display().to_string(), error)),
+        _ => Ok(argument.to_owned()),
+    }
 }
 
 /// Returns the data directory of the device whose mount contains `path` or is at `path`.

@@ -548,6 +548,12 @@ fn commands_act_on_the_target_of_a_symlink() {
     run_json(&world, "fetch", "current/ticket");
     wait_until_cached(&world, "trip");
 
+    std::os::unix::fs::symlink("gone", world.file("dangling")).expect("the symlink is created");
+    let pinned = world
+        .device
+        .run(&["pin", &world.file("dangling").to_string_lossy()], 60);
+    assert_ne!(pinned.code(), 0, "{pinned}");
+
     let paused = world
         .device
         .run(&["pause", &world.file("current").to_string_lossy()], 60);

@@ -37,7 +37,7 @@ impl FetchArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from [`send_to_mount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&follow_symlinks(&self.path))?;
+        let (data, target) = remote(&follow_symlinks(&self.path)?)?;
         let request = ControlRequest::Fetch {
             path: target.bytes(),
             priority: self.priority,

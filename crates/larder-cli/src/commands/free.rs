@@ -23,7 +23,7 @@ impl FreeArgs {
     /// Removes the local copy and prints how much space was freed. Exits with status 1 if the server
     /// has not confirmed a project or a file.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let path = target::follow_symlinks(&self.path);
+        let path = target::follow_symlinks(&self.path)?;
         let (store, request) = match target::drive_at(&path)? {
             Some(data) => (context.store_in(Some(data))?, ControlRequest::FreeAll),
             None => {

@@ -55,7 +55,7 @@ impl PinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if let Some(path) = &self.path {
-            let (data, target) = remote(&follow_symlinks(path))?;
+            let (data, target) = remote(&follow_symlinks(path)?)?;
             let request = ControlRequest::Pin {
                 path: target.bytes(),
             };

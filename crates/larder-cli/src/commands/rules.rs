@@ -128,7 +128,7 @@ impl UnpinArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&follow_symlinks(&self.path))?;
+        let (data, target) = remote(&follow_symlinks(&self.path)?)?;
         send_and_print(
             context,
             Some(data),
