@@ -92,9 +92,9 @@ impl Actor {
 pub struct OwnerAccount(Arc<Mutex<Option<(u32, String)>>>);
 
 impl OwnerAccount {
-    /// Records that the local user `uid` has the account `name`.
-    pub fn set(&self, uid: u32, name: String) {
-        *self.0.lock() = Some((uid, name));
+    /// Records that the local user `uid` has the account `name`, or none.
+    pub fn set(&self, uid: u32, name: Option<String>) {
+        *self.0.lock() = name.map(|name| (uid, name));
     }
 
     fn name_of(&self, uid: u32) -> Option<String> {

@@ -445,9 +445,9 @@ fn the_servers_mount_never_becomes_that_of_another_admin() {
     let server = env.start();
     let top = env.mount_point();
     fs::write(top.join("private/diary"), "zoe").expect("the file is written");
-    let added = env.json(&["user", "add", "ben", "--admin"], 60);
+    let added = env.json(&["user", "add", "admin", "--admin"], 60);
     let password = added["password"].as_str().expect("there is a password");
-    Client::new(server.address(), "ben", password).ok("PUT", "/dav/private/diary", &[], b"ben");
+    Client::new(server.address(), "admin", password).ok("PUT", "/dav/private/diary", &[], b"other");
 
     for change in [["--admin", "false"], ["--disabled", "true"]] {
         env.run(&[&["user", "change", "zoe"][..], &change].concat(), 60)
@@ -457,9 +457,15 @@ fn the_servers_mount_never_becomes_that_of_another_admin() {
         assert_eq!(diary.expect("the file is still there"), "zoe");
     }
 
-    env.run(&["user", "remove", "zoe", "--to", "ben"], 60).ok();
+    env.run(&["user", "remove", "zoe", "--to", "admin"], 60)
+        .ok();
     assert!(eventually(|| !top.join("private").exists()));
-    assert!(!env.run(&["search", "diary"], 60).stdout.contains("diary"));
+    assert!(
+        !env.run(&["search", "diary"], 60)
+            .ok()
+            .stdout
+            .contains("diary")
+    );
     fs::write(top.join("home/note"), "x").expect("home is still writable");
     assert!(
         env.run(&["deleted", &top.join("home").to_string_lossy()], 60)

@@ -232,15 +232,13 @@ impl OpenDrive {
     }
 
     /// Attributes the changes that this process's user makes in a server's mounts to the owner's
-    /// account. Does nothing on a device, or if the drive has no users.
+    /// account. Does nothing on a device.
     pub fn identify_owner(&self) -> Result<()> {
         if self.is_device() {
             return Ok(());
         }
-        if let Some(owner) = self.services()?.accounts().owner()? {
-            let (uid, _) = actor::ids();
-            self.owner.set(uid, owner);
-        }
+        let (uid, _) = actor::ids();
+        self.owner.set(uid, self.services()?.accounts().owner()?);
         Ok(())
     }
 }

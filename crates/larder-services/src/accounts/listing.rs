@@ -20,7 +20,7 @@ impl Accounts {
     }
 
     /// Returns the name of the account that belongs to whoever runs the server: the first user, or
-    /// the user named [`ADMIN`](crate::ADMIN) once the first user has been removed.
+    /// `None` if there is no such user any more.
     ///
     /// No other admin ever takes that place, because the server's mount would then show their
     /// private files at the paths of the first user's.
@@ -28,33 +28,34 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn owner(&self) -> Result<Option<String>> {
+        // In many drives, this saves reading all accounts. Development builds assigned no serials.
         let admin = larder_core::existing(self.records.user(crate::ADMIN))?;
-        let admin = admin.map(|stored| stored.record);
-        // In many drives, this saves reading all accounts.
-        if admin.as_ref().is_some_and(is_first_user) {
+        if admin.is_some_and(|admin| matches!(admin.record.serial, None | Some(0))) {
             return Ok(Some(crate::ADMIN.to_owned()));
         }
 
         let mut after = None;
         loop {
             let page = self.list(after.as_ref(), larder_store::catalog::PAGE_SIZE)?;
-            if let Some(first_user) = page.items.into_iter().find(is_first_user) {
-                return Ok(Some(first_user.name));
+            let first_user = page.items.into_iter().find(|user| user.serial == Some(0));
+            if first_user.is_some() || page.next.is_none() {
+                return Ok(first_user.map(|user| user.name));
             }
             after = page.next;
-            if after.is_none() {
-                return Ok(admin.map(|admin| admin.name));
-            }
         }
     }
 
     /// Returns the user as whom commands on the server's machine act by default: the
-    /// [owner](Accounts::owner), or [`ADMIN`](crate::ADMIN) if there is none.
+    /// [owner](Accounts::owner). Without an owner, it is a name that no account has.
     ///
     /// # Errors
     /// Same as [`Accounts::owner`].
     pub fn default_user(&self) -> Result<String> {
-        Ok(self.owner()?.unwrap_or_else(|| crate::ADMIN.to_owned()))
+        if let Some(owner) = self.owner()? {
+            return Ok(owner);
+        }
+        let is_taken = larder_core::existing(self.records.user(crate::ADMIN))?.is_some();
+        Ok(if is_taken { "" } else { crate::ADMIN }.to_owned())
     }
 
     /// Returns a page of the active users whose user name or display name has a word that begins
@@ -89,8 +90,4 @@ impl Accounts {
         });
         Ok(page)
     }
-}
-
-fn is_first_user(account: &Account) -> bool {
-    account.serial == Some(0)
 }
