@@ -272,7 +272,7 @@ impl Services {
             self.uploads.remove_for_user(name, None)?;
             self.schedules.remove_for_user(name)?;
             self.transfers.remove_for_user(name)?;
-            self.invites.remove_created_by(&account)?;
+            self.records.remove_invites_of(&account)?;
 
             let mut changes = RecordChanges::default();
             changes.require_unchanged(&account);

@@ -392,6 +392,9 @@ impl Accounts {
         if change.disabled == Some(true) {
             self.members.release_locks(&before.name)?;
         }
+        if after.password_hash != before.password_hash {
+            self.end_invites(&before.name)?;
+        }
         self.records.user(&before.name)
     }
 

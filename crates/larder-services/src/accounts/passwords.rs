@@ -167,7 +167,15 @@ impl Accounts {
             changes.audit(caller.audit_event("password-changed", name));
             self.records.commit(changes)
         })?;
+
+        self.end_invites(name)?;
         self.tokens.count(name)
+    }
+
+    /// Removes a user's invitations after a change of password, because anyone who knew the old
+    /// password could have made one for themselves.
+    pub(super) fn end_invites(&self, user: &str) -> Result<()> {
+        retry(|| self.records.remove_invites_of(&self.records.user(user)?))
     }
 
     /// Returns everything that can log in as `user` without the password. These are exactly the

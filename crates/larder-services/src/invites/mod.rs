@@ -14,15 +14,14 @@ use crate::accounts::Accounts;
 use crate::callers::{Caller, Callers, Credentials};
 use crate::members::Members;
 use crate::records::{
-    Account, AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, REMOVAL_BATCH_SIZE,
-    RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range,
-    unknown_project,
+    AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, RecordChanges, RecordPage,
+    Records, Token, UnknownFields, Versioned, project_range, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_rest_proto::NewInvite;
-use larder_store::catalog::{RecordCursor, RecordRange};
+use larder_store::catalog::RecordCursor;
 use std::sync::Arc;
 
 /// The maximum number of invitations per project.
@@ -234,44 +233,7 @@ impl Invites {
     /// # Errors
     /// `Conflict` if one of them changed concurrently; catalog errors.
     pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
-        self.remove_matching(InviteRecord::BY_PROJECT, &project_range(project), None)
-    }
-
-    /// Removes all invitations made by a user who is being removed.
-    ///
-    /// # Errors
-    /// `Conflict` if one of them or the account changed concurrently; catalog errors.
-    pub(crate) fn remove_created_by(&self, creator: &Versioned<Account>) -> Result<()> {
-        let range = RecordRange::Exact(creator.record.name.clone().into_bytes());
-        self.remove_matching(InviteRecord::BY_CREATOR, &range, Some(creator))
-    }
-
-    fn remove_matching(
-        &self,
-        index: u8,
-        range: &RecordRange,
-        creator: Option<&Versioned<Account>>,
-    ) -> Result<()> {
-        loop {
-            let found = self.records.first_page::<InviteRecord>(
-                Some(index),
-                range.clone(),
-                REMOVAL_BATCH_SIZE,
-            )?;
-            if found.is_empty() {
-                return Ok(());
-            }
-
-            let mut changes = RecordChanges::default();
-            if let Some(creator) = creator {
-                // Fail if the account has changed: once it is gone, a new user may have taken its
-                // name, and that user's invitations must not be removed.
-                changes.require_unchanged(creator);
-            }
-            for invite in &found {
-                changes.remove(invite);
-            }
-            self.records.commit(changes)?;
-        }
+        self.records
+            .remove_invites(InviteRecord::BY_PROJECT, &project_range(project), None)
     }
 }

@@ -1,8 +1,11 @@
 //! The project invitation record. On each use, `invites` checks that its creator may still invite.
 
-use super::{ProjectRecord, Stored, Token, UnknownFields};
-use larder_core::{ProjectNumber, Role, Timestamp};
-use larder_store::catalog::RecordTable;
+use super::{
+    Account, ProjectRecord, REMOVAL_BATCH_SIZE, RecordChanges, Records, Stored, Token,
+    UnknownFields, Versioned,
+};
+use larder_core::{ProjectNumber, Result, Role, Timestamp};
+use larder_store::catalog::{RecordRange, RecordTable};
 use serde::{Deserialize, Serialize};
 
 /// An invitation, without the secret.
@@ -80,5 +83,43 @@ impl Stored for InviteRecord {
 
     fn expires(&self) -> Option<Timestamp> {
         Some(self.expires)
+    }
+}
+
+impl Records {
+    /// Removes all invitations made by a user.
+    ///
+    /// # Errors
+    /// `Conflict` if one of them or the account changed concurrently; catalog errors.
+    pub(crate) fn remove_invites_of(&self, creator: &Versioned<Account>) -> Result<()> {
+        let range = RecordRange::Exact(creator.record.name.clone().into_bytes());
+        self.remove_invites(InviteRecord::BY_CREATOR, &range, Some(creator))
+    }
+
+    /// Removes the invitations in a range of an index, in batches.
+    pub(crate) fn remove_invites(
+        &self,
+        index: u8,
+        range: &RecordRange,
+        creator: Option<&Versioned<Account>>,
+    ) -> Result<()> {
+        loop {
+            let found =
+                self.first_page::<InviteRecord>(Some(index), range.clone(), REMOVAL_BATCH_SIZE)?;
+            if found.is_empty() {
+                return Ok(());
+            }
+
+            let mut changes = RecordChanges::default();
+            if let Some(creator) = creator {
+                // Fail if the account has changed: once it is gone, a new user may have taken its
+                // name, and that user's invitations must not be removed.
+                changes.require_unchanged(creator);
+            }
+            for invite in &found {
+                changes.remove(invite);
+            }
+            self.commit(changes)?;
+        }
     }
 }

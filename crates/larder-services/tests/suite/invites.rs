@@ -8,8 +8,8 @@ use crate::support::{
 use larder_core::{ErrorKind, Result, Role, Timestamp};
 use larder_rest_proto::time::rfc3339;
 use larder_services::{
-    AuditFilter, Caller, InviteRecord, MemberRecord, NewInvite, ProjectAction, Services, SignUp,
-    retry,
+    AuditFilter, Caller, InviteRecord, MemberRecord, NewInvite, NewPassword, ProjectAction,
+    Services, SignUp, UserChange, retry,
 };
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
 use larder_testkit::faulty::StoreCall;
@@ -518,4 +518,32 @@ fn the_audit_log_names_who_invited_and_who_joined() {
             ("project-added", "ann", &project.id[..]),
         ]
     );
+}
+
+#[test]
+fn a_new_password_ends_the_users_invitations() -> Result<()> {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "work").id;
+    let accounts = services.accounts();
+
+    invite(&services, &ann, &project, Role::Owner, 1);
+    let own_change = NewPassword {
+        password: "another one".into(),
+        revoke_devices: false,
+    };
+    accounts.change_password(&ann, &own_change, None)?;
+    assert_eq!(open_invites(&services, &project), []);
+
+    let ann = accounts
+        .verify("ann", "another one")?
+        .expect("the password is right");
+    invite(&services, &ann, &project, Role::Owner, 1);
+    let reset = UserChange {
+        password: Some(PASSWORD.into()),
+        ..UserChange::default()
+    };
+    accounts.change(&operator(), &services.records().user("ann")?, reset)?;
+    assert_eq!(open_invites(&services, &project), []);
+    Ok(())
 }
