@@ -11,7 +11,7 @@ use super::tree::{Outcome, TreeRestore};
 use crate::database;
 use crate::{Actor, History, is_in_tree};
 use larder_core::{
-    DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
+    DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_store::Op;
 use larder_store::catalog::{Arrival, ArrivalKind, Deleted, PAGE_SIZE, Unlink, paginate};
@@ -445,25 +445,40 @@ impl History<'_> {
         request: &RestoreRequest<'_>,
         target: &Location,
     ) -> Result<()> {
-        let Some([_, journals @ ..]) = database::locations(target) else {
+        let Some((folder, name)) = request.path.split() else {
             return Ok(());
         };
         if !request.state.node.is_file() {
             return Ok(());
         }
+        let (Some([_, log, journal, _]), Some([_, past_log, past_journal, _])) = (
+            database::locations(target),
+            database::locations(&(target.0, name.clone())),
+        ) else {
+            return Ok(());
+        };
 
-        for at in journals {
-            let suffix = &at.1.as_bytes()[target.1.as_bytes().len()..];
-            let Some(past) = self.past_journal(request, suffix)? else {
+        for (at, (_, past_name)) in [(log, past_log), (journal, past_journal)] {
+            let past_path = folder.join(past_name);
+            let past = match self.past_journal(request, &past_path) {
+                Ok(past) => past,
+                // The journal has been thinned out or purged.
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    tree.outcome.problems.add(past_path, error)?;
+                    None
+                }
+                Err(error) => return Err(error),
+            };
+            let Some(past) = past else {
                 tree.remove_journal(at)?;
                 continue;
             };
+
             match existing(self.catalog().lookup(at.0, &at.1))? {
                 Some(current) if current.content == past.content => continue,
                 Some(_) => tree.remove_unless_locked(at.clone())?,
                 None => {}
             }
-
             self.check_content_is_available(&past)?;
             tree.outcome.recreated += 1;
             tree.copy(&past, self.catalog().new_id()?, at)?;
@@ -471,27 +486,43 @@ impl History<'_> {
         Ok(())
     }
 
-    /// Returns the live journal with `suffix` that the database in `request` had at the requested
-    /// time, or when it was deleted. An earlier version has none, because a checkpoint ended it.
-    fn past_journal(&self, request: &RestoreRequest<'_>, suffix: &[u8]) -> Result<Option<Node>> {
-        let time = match (request.point, request.state.until) {
+    /// Returns the live journal at `path` that the database in `request` had at the requested time,
+    /// or when it was deleted. An earlier version has none, because a checkpoint ended it.
+    fn past_journal(&self, request: &RestoreRequest<'_>, path: &DrivePath) -> Result<Option<Node>> {
+        let state = request.state;
+        let time = match (request.point, state.until) {
             (RestorePoint::At(time), _) => time,
-            (_, Some(until)) if request.state.deleted => Timestamp(until.0 - 1),
+            (_, Some(until)) if state.deleted => Timestamp(until.0 - 1),
             _ => return Ok(None),
         };
-        let Some((folder, name)) = request.path.split() else {
-            return Ok(None);
-        };
-        let Ok(name) = Name::new([name.as_bytes(), suffix].concat()) else {
-            return Ok(None);
-        };
-        let Some(state) = self.resolve_at(&folder.join(name), time)? else {
-            return Ok(None);
-        };
+        let read = |id: &_| self.commits.stored_chunk(id);
 
-        let start = database::first_chunk(&state.node, |id| self.commits.stored_chunk(id));
-        let is_live = start.is_some_and(|start| database::is_live_journal(&start));
-        Ok(is_live.then_some(state.node))
+        if let Some(VersionEntry { node, .. }) = self.resolve_at(path, time)? {
+            let is_live = match database::first_chunk(&node, read) {
+                Some(start) => database::is_live_journal(&start),
+                // A device may never have downloaded the file.
+                None => {
+                    let name = request.path.names().last();
+                    node.size_bytes() > 0 && name.is_some_and(database::has_usual_extension)
+                }
+            };
+            return Ok(is_live.then_some(node));
+        }
+        if matches!(request.point, RestorePoint::At(_)) {
+            return Ok(None);
+        }
+
+        // `rm -r` may have deleted the journal first. SQLite itself removes a journal only after it
+        // has written the database.
+        let last = existing(self.state_to_restore(path, RestorePoint::Latest))?;
+        let Some(last) = last.filter(|last| last.until <= state.until) else {
+            return Ok(None);
+        };
+        let is_live = database::first_chunk(&last.node, read).is_some_and(|start| {
+            database::is_live_journal(&start)
+                && !database::was_written_after(state.node.mtime, &start, last.node.mtime)
+        });
+        Ok(is_live.then_some(last.node))
     }
 
     /// Restores a state to the unused name `target`.

@@ -11,8 +11,8 @@ use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest};
 use crate::values::entry::FileDescriber;
 use http::Uri;
 use larder_api_common::Failure;
-use larder_core::{DrivePath, Error, Node, NodeId, Result};
-use larder_drive::{Actor, Drive, RestorePoint};
+use larder_core::{DrivePath, Error, Name, Node, NodeId, Result};
+use larder_drive::{Actor, Drive, RestorePoint, database};
 use larder_services::{Caller, ProjectHandle, Services};
 
 /// Maximum total length of the strings in one page of results that is sent through a mount. A
@@ -144,6 +144,11 @@ impl MountUser<'_> {
             ));
         }
 
+        if has_had_journal(drive, path) {
+            // The restore would also write or remove the journal, which may be another user's.
+            return Err(requires_root_error("only root may restore a database"));
+        }
+
         let state = drive.history().state_to_restore(path, point)?;
         let is_link = |node: &Node| node.nlink > 1 || !node.is_file();
         if current.is_some_and(|node| node.id != state.node.id && is_link(&node)) {
@@ -175,6 +180,21 @@ impl MountUser<'_> {
             version.ok_or_else(|| requires_root_error("only root may restore an empty state"))?;
         Ok(RestorePoint::Version(version.number))
     }
+}
+
+/// Returns true if an SQLite journal of `path` exists, or is in the history.
+fn has_had_journal(drive: &Drive, path: &DrivePath) -> bool {
+    let Some((folder, name)) = path.split() else {
+        return false;
+    };
+    let [_, log, journal, _] = database::files(name.as_bytes());
+    [log, journal].into_iter().flat_map(Name::new).any(|name| {
+        let journal = folder.join(name);
+        let earlier = drive
+            .history()
+            .state_to_restore(&journal, RestorePoint::Latest);
+        earlier.is_ok() || drive.resolve(&journal).is_ok()
+    })
 }
 
 /// Returns the error for an operation that a mount's user may not perform.

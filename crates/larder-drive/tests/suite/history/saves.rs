@@ -20,7 +20,7 @@ const SAVES: [&str; 7] = [
 ];
 
 impl Fixture {
-    fn run_script(&mut self, script: &str) {
+    pub(super) fn run_script(&mut self, script: &str) {
         for step in script.split("; ") {
             self.advance_secs(1);
             match step.split(' ').collect::<Vec<_>>()[..] {
@@ -419,6 +419,21 @@ fn a_deleted_database_comes_back_with_its_own_log() {
 
         f.restore("/a", RestorePoint::Latest, None).expect(ending);
         assert_eq!(f.tree()["/a-wal"].as_deref(), Some("\x37\x7f\x06rows"));
+    }
+}
+
+#[test]
+fn a_log_that_was_deleted_first_comes_back_unless_it_was_absorbed() {
+    for (script, is_restored) in [
+        ("rm /a-wal; rm /a", true),
+        ("put /a 2; rm /a-wal; rm /a", false),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script("put /a 1; put /a-wal \x37\x7f\x06rows");
+        f.run_script(script);
+
+        f.restore("/a", RestorePoint::Latest, None).expect(script);
+        assert_eq!(f.tree().contains_key("/a-wal"), is_restored, "{script}");
     }
 }
 

@@ -78,6 +78,10 @@ fn mount_user_sees_only_readable_files() {
     );
     let restored = call(&world, Some("a"), restore, Some(json!({ "path": "a" })));
     assert_eq!(restored.expect("the user may read it")["file"]["size"], 3);
+
+    world.put(NodeId::ROOT, "a-wal", b"private");
+    let with_log = call(&world, Some("a"), restore, Some(json!({ "path": "a" })));
+    assert_eq!(with_log, Err(ErrorKind::Denied));
 }
 
 #[test]
