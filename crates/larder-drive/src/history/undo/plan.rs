@@ -94,6 +94,7 @@ impl<'a> Plan<'a> {
         plan.restrict_to_path(filter)?;
         plan.report_arrived(&arrived, filter)?;
         plan.drop_moved(actor)?;
+        plan.keep_databases_with_newer_journals()?;
 
         stop::start_phase("checking", plan.reversals.len());
         let mut thinned = Vec::new();
@@ -230,6 +231,65 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
+    /// Leaves a database as it is if others have written to its journal since. For example, Ben
+    /// changes `notes.db`, and Anna then commits a row to `notes.db-wal`. Her log would corrupt the
+    /// version from before Ben's change.
+    fn keep_databases_with_newer_journals(&mut self) -> Result<()> {
+        let mut kept_names = HashSet::new();
+        for id in self.ids() {
+            stop::check()?;
+            let node = &self.reversals[&id].node;
+            let Some(name) = node
+                .name
+                .clone()
+                .filter(|_| node.is_file() && node.nlink > 0)
+            else {
+                continue;
+            };
+            let Some(files) = database::locations(&(node.parent, name)) else {
+                continue;
+            };
+
+            let journals = &files[1..database::DATA_FILE_COUNT];
+            if self.has_newer_journal(node, journals)? {
+                self.problems
+                    .add(self.path_now(&files[0])?, changed_by_others())?;
+                kept_names.extend(files);
+            }
+        }
+
+        self.leave_names_alone(&kept_names);
+        Ok(())
+    }
+
+    /// Returns true if one of `journals` is live, and others have changed it after `database`.
+    fn has_newer_journal(&self, database: &Node, journals: &[Location]) -> Result<bool> {
+        let read = |id: &_| self.history.commits.stored_chunk(id);
+        for (folder, name) in journals {
+            if let Some(journal) = existing(self.history.catalog().lookup(*folder, name))?
+                && !self.reversals.contains_key(&journal.id)
+                && self
+                    .protected
+                    .get(&journal.id)
+                    .is_some_and(|at| *at > database.ctime)
+                && database::first_chunk(&journal, read)
+                    .is_some_and(|start| database::is_live_journal(&start))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Drops the reversals of the nodes that have or had one of `names`.
+    fn leave_names_alone(&mut self, names: &HashSet<Location>) {
+        for id in self.ids() {
+            if names_of(&self.reversals[&id]).any(|name| names.contains(&name)) {
+                self.leave_alone(id);
+            }
+        }
+    }
+
     /// Checks that others have not used the node's earlier names since, or deleted its present
     /// folder.
     fn check_names(
@@ -287,11 +347,7 @@ impl<'a> Plan<'a> {
             }
         }
 
-        for id in self.ids() {
-            if names_of(&self.reversals[&id]).any(|name| kept_names.contains(&name)) {
-                self.leave_alone(id);
-            }
-        }
+        self.leave_names_alone(&kept_names);
         Ok(())
     }
 

@@ -412,3 +412,21 @@ fn a_copy_stays_if_its_original_was_deleted_afterward() {
     assert_eq!(f.listing(), "/copy=photo");
     assert_eq!(problem_paths(&report), ["/copy"]);
 }
+
+#[test]
+fn a_database_stays_if_someone_else_has_written_to_its_log_since() {
+    const LOG: &str = "\x37\x7f\x06rows";
+    for (script, database) in [("put /a 2", "/a"), ("mv /a /b", "/b"), ("put /b 1", "/b")] {
+        let mut f = Fixture::new();
+        f.put("/a", "1");
+        f.as_user("ben", "laptop");
+        f.run_script(script);
+        f.as_user("ann", "laptop");
+        f.put(&format!("{database}-wal"), LOG);
+        let before = f.listing();
+
+        let report = f.undo(&by_ben());
+        assert_eq!(problem_paths(&report), [database], "{script}");
+        assert_eq!(f.listing(), before, "{script}");
+    }
+}
