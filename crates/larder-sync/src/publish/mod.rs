@@ -280,7 +280,10 @@ impl PublishedFiles {
 
     /// Appends a chunk for `peer` to `buffer`, if the folder serves it. May block on disk I/O.
     pub(crate) fn find(&self, peer: &str, node: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
-        // A peer that gets nothing turns to the server.
+        // A peer that gets nothing turns to the server, which can only keep what passes through it.
+        if self.0.settings.keep == KeepHosted::Always {
+            return;
+        }
         let _ = self
             .0
             .serve_chunk(&self.0.peer_finder, Some(peer), node, id, buffer);

@@ -96,3 +96,47 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
     server.stop();
     home.assert_no_panic();
 }
+
+#[test]
+fn a_server_that_keeps_everything_also_gets_what_peers_read() {
+    let home = TestEnv::new();
+    let server = home.start();
+    let [owner, reader] = [(); 2].map(|()| TestEnv::new());
+    for device in [&owner, &reader] {
+        device.log_in(server.address());
+    }
+    let folder = owner.path("footage");
+    fs::create_dir(&folder).expect("the folder is created");
+    let video = Random::seeded().bytes(VIDEO_BYTES / 8);
+    fs::write(folder.join("film"), &video).expect("the file is written");
+    let folder = folder.display().to_string();
+    let publish = ["publish", "--keep-at-server=always", &folder, "home/shared"];
+    owner.run(&publish, TIMEOUT_SECS).ok();
+    let publisher = run_folders(&mut owner.command(&["--direct-port", "0"]));
+
+    let request = json!({ "file_path": "shared/film", "request_mode": "delta" }).to_string();
+    assert!(eventually(|| {
+        let path = "/api/projects/home/files/download";
+        let mut device = device_client(&reader, server.address());
+        let response = device.send("POST", path, &[JSON], request.as_bytes());
+        let response = response.ok().filter(TestResponse::is_success);
+        response.is_some_and(|response| response.json()["transfer_info"]["protocol"] == "http")
+    }));
+    let copy = reader.path("film").display().to_string();
+    let url = format!("http://{}", server.address());
+    reader
+        .run(
+            &["copy", "home/shared/film", &copy, "--server", &url],
+            TIMEOUT_SECS,
+        )
+        .ok();
+    drop(publisher);
+
+    assert!(
+        server
+            .client()
+            .ok("GET", "/dav/home/shared/film", &[], b"")
+            .body
+            == video
+    );
+}
