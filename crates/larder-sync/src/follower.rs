@@ -507,6 +507,7 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 tracing::info!(%error, "reconciling everything");
                 if mirror.was_server_restored()? {
+                    mirror.set_unhandled_restore(true)?;
                     recover_lost_files(deps)?;
                     mirror.is_recovering.store(false, Ordering::Relaxed);
                     mirror.discard_reconcile_progress()?;

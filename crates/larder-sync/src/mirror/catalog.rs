@@ -72,6 +72,8 @@ pub struct Mirror {
     pub(super) device_lock: Mutex<()>,
     /// True if the changes of the published folder have all been queued.
     pub(super) is_scanned: AtomicBool,
+    /// Is called whenever the whole mirror has been reconciled.
+    pub(super) reconcile_listener: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Held while subtrees are being loaded.
     pub(super) subtrees_lock: Mutex<()>,
     /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus
@@ -157,6 +159,7 @@ impl Mirror {
             server_request_lock: Mutex::new(()),
             device_lock: Mutex::new(()),
             is_scanned: AtomicBool::new(false),
+            reconcile_listener: Mutex::default(),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
             queued_removals: Mutex::default(),

@@ -19,6 +19,9 @@ use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
 use larder_store::kv_catalog::Txn;
 use std::collections::{HashMap, VecDeque};
 
+/// The key in [`RawTable::Mirror`] for [`Mirror::set_unhandled_restore`].
+const UNHANDLED_RESTORE_KEY: &[u8] = b"unhandled-restore";
+
 impl Mirror {
     /// Reconciles the whole mirror with the server. Use this when the feed no longer reaches back
     /// to the last known position.
@@ -50,7 +53,37 @@ impl Mirror {
         while !is_complete {
             is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)?;
         }
+
+        if let Some(listener) = &*self.reconcile_listener.lock() {
+            listener();
+        }
         Ok(())
+    }
+
+    /// Calls `listener`, which must not block, at the end of each [`Mirror::reconcile`].
+    pub(crate) fn set_reconcile_listener(&self, listener: impl Fn() + Send + 'static) {
+        *self.reconcile_listener.lock() = Some(Box::new(listener));
+    }
+
+    /// Records whether there is a restore of the server that a published folder has yet to handle.
+    pub(crate) fn set_unhandled_restore(&self, is_unhandled: bool) -> Result<()> {
+        let value = is_unhandled.then(|| vec![1]);
+        self.store.edit((self.now)(), Durability::Process, |txn| {
+            txn.set_record(RawTable::Mirror, UNHANDLED_RESTORE_KEY, value)
+        })?;
+        Ok(())
+    }
+
+    /// Returns true if there is such a restore, and the mirror has the restored state by now.
+    pub(crate) fn has_unhandled_restore(&self) -> Result<bool> {
+        let record = self
+            .local()
+            .record(RawTable::Mirror, UNHANDLED_RESTORE_KEY)?;
+        if record.is_none() || self.was_server_restored()? {
+            return Ok(false);
+        }
+        let progress = ReconcileProgress::load(self.local())?;
+        Ok(progress.is_none_or(|progress| progress.cursor.is_none()))
     }
 
     /// Makes the next reconciliation start from the beginning.

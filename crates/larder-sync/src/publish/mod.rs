@@ -7,6 +7,7 @@
 //! - `exclusions` applies the device's rules to local paths.
 //! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
+//! - `restored` finds the items that the server has lost in a restore.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
 //! See `docs/design/published-folders.md`.
@@ -16,6 +17,7 @@ mod exclusions;
 mod in_place;
 mod known_folder;
 mod records;
+mod restored;
 mod scan;
 mod wanted_item;
 
@@ -46,8 +48,8 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 const SCAN_INTERVALS: ScanIntervals = ScanIntervals {
@@ -153,7 +155,7 @@ struct PublishState {
     deps: PublishDeps,
     settings: PublishSettings,
     /// The node of the published folder, once it is known.
-    root_node: OnceLock<NodeId>,
+    root_node: Mutex<Option<NodeId>>,
     changes: Arc<FolderChanges>,
     /// A hash of the exclude patterns that the last scan applied.
     patterns_hash: Mutex<Option<u64>>,
@@ -209,6 +211,10 @@ impl Publication {
             },
             settings,
         );
+
+        let (changes, dir) = (shared.changes.clone(), shared.settings.dir.clone());
+        deps.mirror
+            .set_reconcile_listener(move || changes.mark_changed(&dir));
 
         let scanner = PublishScanner {
             shared: shared.clone(),
@@ -334,7 +340,7 @@ impl PublishState {
         Arc::new(Self {
             deps,
             settings,
-            root_node: OnceLock::new(),
+            root_node: Mutex::default(),
             changes: Arc::default(),
             patterns_hash: Mutex::default(),
             stale_files: Mutex::default(),
@@ -362,6 +368,12 @@ impl PublishState {
 
     fn scan_once(&self, watcher: &FolderWatcher, changed_folders: &ChangedFolders) -> Result<()> {
         self.check_stopped()?;
+        let changed_folders = if self.handle_restore()? {
+            &ChangedFolders::All
+        } else {
+            changed_folders
+        };
+
         self.register_preexisting_files()?;
         PublishScan::new(self, watcher, changed_folders)?.run()?;
         // The scan may have found more files that the project already has.
@@ -536,8 +548,8 @@ impl PublishState {
     /// Returns the node of the published folder, wherever it has been moved. Creates it if it does
     /// not exist.
     fn root_node(&self) -> Result<NodeId> {
-        if let Some(root_node) = self.root_node.get() {
-            return Ok(*root_node);
+        if let Some(root_node) = *self.root_node.lock() {
+            return Ok(root_node);
         }
 
         let catalog = self.deps.drive.catalog();
@@ -545,7 +557,7 @@ impl PublishState {
         if let Some(known) = records::target(catalog, path)?
             && is_in_tree(catalog, known)?
         {
-            return Ok(*self.root_node.get_or_init(|| known));
+            return Ok(*self.root_node.lock().get_or_insert(known));
         }
 
         let mut current = NodeId::ROOT;
@@ -566,7 +578,7 @@ impl PublishState {
         if current != NodeId::ROOT {
             self.commit(vec![records::set_target(path, current)])?;
         }
-        Ok(*self.root_node.get_or_init(|| current))
+        Ok(*self.root_node.lock().get_or_insert(current))
     }
 
     fn make_folder(&self, parent: NodeId, name: &Name) -> Result<NodeId> {
@@ -678,7 +690,7 @@ impl PublishState {
     /// Returns the node for a subfolder of the local folder, or `None` if it has not been
     /// published.
     fn node_at(&self, path: &[u8]) -> Option<NodeId> {
-        let mut current = *self.root_node.get()?;
+        let mut current = (*self.root_node.lock())?;
         for name in path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty())

@@ -863,7 +863,11 @@ impl PublishState {
 
     /// Returns the mirror if the project still has `item` as it was published, but a rule of this
     /// device has hidden the item since.
-    fn mirror_if_hidden(&self, folder: NodeId, item: &PublishedItem) -> Result<Option<&Mirror>> {
+    pub(super) fn mirror_if_hidden(
+        &self,
+        folder: NodeId,
+        item: &PublishedItem,
+    ) -> Result<Option<&Mirror>> {
         let Some(mirror) = &self.deps.mirror else {
             return Ok(None);
         };
@@ -877,7 +881,7 @@ impl PublishState {
     }
 
     /// Returns the project's node called `name` in `folder`.
-    fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
+    pub(super) fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
         existing(self.deps.drive.catalog().lookup(folder, name))
     }
 

@@ -13,6 +13,7 @@ use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Op};
 use larder_sync::{
     ChangedFolders, LocalTransfers, Publication, PublishScanner, PublishSettings, PublishStatus,
+    catch_up,
 };
 use larder_testkit::Server;
 use larder_testkit::faulty::StoreCall;
@@ -445,4 +446,52 @@ fn pattern_that_is_added_during_a_scan_applies_to_that_scan() {
             .is_ok()
     };
     assert!(has("in") && !has("in/diary"));
+}
+
+#[test]
+fn what_a_restored_server_has_lost_is_published_again() -> larder_core::Result<()> {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
+    let server = Server::new();
+    let device = Device::new(&server, &Arc::default());
+    let mirror = &device.deps.mirror;
+    let on_server = |name: &str| -> larder_core::Result<_> {
+        let found = server.lookup(NodeId::ROOT, &Name::new(name)?)?;
+        Ok(found.map(|found| found.node))
+    };
+    let publish_and_push = || -> larder_core::Result<()> {
+        let status = publish_status(&device, &dir, None);
+        assert_eq!((status.last_error, status.skip_reason), (None, None));
+        mirror.push(&mirror.claim_from(0, 99)?)?;
+        catch_up(&device.deps)
+    };
+    create_dir_with(&dir, &["edited"]);
+    publish_and_push()?;
+    let backed_up = on_server("edited")?.expect("the file is published");
+
+    for name in ["edited", "new"] {
+        fs::write(dir.join(name), "after the backup").expect("the file is written");
+    }
+    publish_and_push()?;
+
+    *server.lost_cursor.lock() = mirror.cursor().ok();
+    server.remove(NodeId::ROOT, "new");
+    server.run(Op::SetContent {
+        node: backed_up.id,
+        root: backed_up.manifest_root().expect("it is a file").clone(),
+        mtime: backed_up.mtime,
+        interim: None,
+        base: None,
+    })?;
+    catch_up(&device.deps)?;
+
+    publish_and_push()?;
+    for name in ["edited", "new"] {
+        assert_eq!(
+            on_server(name)?.map(|file| file.size_bytes()),
+            Some(16),
+            "{name}"
+        );
+    }
+    Ok(())
 }
