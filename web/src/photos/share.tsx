@@ -99,13 +99,18 @@ async function copyAndLink(project: string, name: string, photos: PlacedEntry[],
   }
 }
 
-/** Adds the `.nomedia` file that keeps the copies out of the gallery. Returns true if the parent folder is new. */
+/**
+ * Creates the parent folder, with a `.nomedia` file that keeps the copies out of the gallery. Returns false if the
+ * folder exists. It is then left alone, because it may hold the user's own photos.
+ */
 async function prepareParent(project: string): Promise<boolean> {
+  const request = { params: { project }, body: { paths: [PARENT] } };
+  const [parent] = (await api.post("/api/projects/{project}/entries/lookup", request)).items;
+  if (parent) return false;
+
   const path = joinPath(PARENT, ".nomedia");
-  const request = { params: { project }, body: { paths: [PARENT, path] } };
-  const [parent, marker] = (await api.post("/api/projects/{project}/entries/lookup", request)).items;
-  if (!marker) await applyChanges(project, [{ op: "add", path, content: "", parents: true }]);
-  return !parent;
+  await applyChanges(project, [{ op: "add", path, content: "", parents: true }]);
+  return true;
 }
 
 /** Purges an unfinished folder, and a new parent folder that nothing else uses. */
