@@ -259,6 +259,8 @@ export const core: CoreTexts = {
   },
 
   uploads: {
+    folderGone:
+      "Der Ordner wurde gelöscht oder in ein anderes Projekt verschoben. Füge die Datei dort hinzu.",
     conflicts: {
       title: (n) => (n === 1 ? "1 Datei gibt es schon" : `${formatNumber(n)} Dateien gibt es schon`),
       safe: (days) =>

@@ -261,6 +261,7 @@ export const core = {
   },
 
   uploads: {
+    folderGone: "The folder was deleted or moved to another project. Add the file there.",
     conflicts: {
       title: (n: number) => (n === 1 ? "1 file already exists" : `${formatNumber(n)} files already exist`),
       safe: (days?: number) =>

@@ -1,9 +1,11 @@
 // This tab's upload queue, connected to the server and the browser.
 
-import { api } from "../api/client";
-import { refresh } from "../api/events";
+import { Problem, api } from "../api/client";
+import { onEvents, refresh, type FileEvent } from "../api/events";
 import { showError } from "../components/toasts";
 import { applyChanges } from "../files/apply-changes";
+import { coreTexts } from "../i18n";
+import { findProject } from "../layout/projects";
 import { me } from "../session/session";
 import { uploadBundle } from "./bundle";
 import { createBatchStore } from "./interrupted";
@@ -31,7 +33,18 @@ function start(overrides?: Partial<UploadQueueDeps>): UploadQueue {
     ...overrides,
   });
   addEventListener("beforeunload", (event) => queue.isSending() && event.preventDefault());
+  onEvents((events) => events?.forEach((event) => followEvent(queue, event)));
   return queue;
+}
+
+/** A move to another project arrives as a deletion. */
+function followEvent(queue: UploadQueue, { type, project, path, old_path }: FileEvent) {
+  const projectNames = [project, findProject(project)?.name ?? project];
+  if (type === "file_renamed" && old_path && path) {
+    queue.followFolder(projectNames, old_path, path);
+  } else if (type === "file_deleted" && path) {
+    queue.followFolder(projectNames, path, new Problem(404, "not-found", coreTexts().uploads.folderGone));
+  }
 }
 
 async function lookup(project: string, paths: string[]) {

@@ -186,6 +186,20 @@ describe("scheduling", () => {
     expect(deps.createFolders).toHaveBeenCalledExactlyOnceWith("home", ["photos/trip/empty"]);
   });
 
+  test("files follow a folder that is renamed, and stop if it is gone", async () => {
+    const { queue, add, inFlight } = setUp();
+    await add(files("a b c d e f"), { ...TARGET, path: "DCIM" });
+    queue.followFolder(["home"], "DC", "wrong");
+    queue.followFolder(["home"], "DCIM", "Italy");
+    await advance();
+    expect(inFlight().map((path) => path.split("/")[0])).toEqual(Array(5).fill("Italy"));
+
+    queue.followFolder(["home"], "Italy", problem(404));
+    await advance();
+    expect(inFlight()).toEqual([]);
+    expect(queue.rejected()).toHaveLength(6);
+  });
+
   test("progress counts bytes and files, and is cleared two seconds after the last file", async () => {
     const { queue, deps, add, finish, request, progress } = setUp();
     await add(files("a b"));

@@ -57,6 +57,8 @@ interface QueuedFile extends Upload {
   sentBytes: number;
   /** Set after the file has failed in a bundle, because only its own request reports the reason. */
   sendAlone?: boolean;
+  /** Set if the file must not be sent again, because its folder is gone. */
+  error?: Error;
 }
 
 /** A file whose path is occupied by a different file or by a folder. */
@@ -285,6 +287,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     for (const [index, file] of files.entries()) {
       inFlight.delete(file);
       if (added[index]) markUploaded(file);
+      else if (file.error) rejectQueued(file, file.error);
       else smallFiles.unshift({ ...file, sendAlone: !signal.aborted });
     }
     startUploads();
@@ -303,7 +306,9 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       markUploaded(file);
     } catch (error) {
       totals.bytes -= file.file.size;
-      if (signal.aborted) {
+      if (file.error) {
+        reject(file, file.error);
+      } else if (signal.aborted) {
         enqueue(file.batch, file.path, file.file, file.replaces);
       } else if (error instanceof Problem && error.code === "conflict") {
         // Another client wrote to the path first, or the response to an earlier attempt was lost.
@@ -318,6 +323,34 @@ export function createUploadQueue(deps: UploadQueueDeps) {
 
   function reject({ batch, path, file }: Omit<RejectedFile, "error">, error: unknown) {
     setRejected((all) => [...all, { batch, path, file, error: error as Error }]);
+  }
+
+  function rejectQueued(file: QueuedFile, error: Error) {
+    totals.bytes -= file.file.size;
+    reject(file, error);
+  }
+
+  /**
+   * Handles a folder that has left `path` in the project with one of the `projectNames`. Its remaining files go to
+   * the path `destination`, or are rejected if that is an error. Otherwise they would recreate the folder, where
+   * the wrong people may see them.
+   */
+  function followFolder(projectNames: string[], path: string, destination: string | Error) {
+    const isInside = (file: QueuedFile) =>
+      projectNames.includes(file.project) && file.path.startsWith(`${path}/`);
+    for (const file of [...smallFiles, ...largeFiles, ...inFlight.keys()].filter(isInside)) {
+      if (destination instanceof Error) file.error = destination;
+      else file.path = destination + file.path.slice(path.length);
+      inFlight.get(file)?.abort();
+    }
+
+    for (const queue of [smallFiles, largeFiles]) {
+      for (const file of queue.splice(0)) {
+        if (file.error) rejectQueued(file, file.error);
+        else queue.push(file);
+      }
+    }
+    scheduleProgress();
   }
 
   async function retryRejected() {
@@ -444,6 +477,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     isPaused,
     pause,
     resume,
+    followFolder,
     prompts,
     rejected,
     retryRejected,
