@@ -227,7 +227,8 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         problems.push(DeviceProblem::new(
             DeviceProblemCode::DiskFull,
             format!("{program} could not write, because this device's disk is full"),
-            "Free up space on the disk, or run `larder unpin PATH` while the server is reachable. \
+            "Free up space on the disk, empty the desktop's trash, or run `larder unpin PATH` while \
+             the server is reachable. \
              Unsent changes also make room once they have been uploaded.",
         ));
     }

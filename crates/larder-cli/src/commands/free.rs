@@ -15,7 +15,8 @@ use std::process::ExitCode;
 /// Free disk space by removing the local copy of a file or folder
 #[derive(Args, Debug)]
 pub struct FreeArgs {
-    /// File or folder. It stays on the server, and is fetched again when you open it
+    /// File or folder. It stays on the server, or on the device that publishes it, and is fetched
+    /// again when you open it
     path: PathBuf,
 }
 
@@ -68,7 +69,7 @@ fn format_freed(response: &FreeReport) -> String {
     }
     if response.kept_bytes > 0 {
         let shared = size(response.kept_bytes);
-        text += &format!("Kept {shared} in use by other files or applications\n");
+        text += &format!("Kept {shared} in use by other files, by applications or by the trash\n");
     }
     for project in &response.skipped_projects {
         text += &format!("Skipped {}: {}\n", project.name, project.reason);
