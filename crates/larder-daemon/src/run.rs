@@ -9,7 +9,7 @@ use super::signals::{Signals, WakeReason};
 use super::{background, maintenance, sd_notify};
 use crate::config::StoreSettings;
 use crate::config::audited::audited_settings;
-use crate::config::listen_record;
+use crate::config::remembered;
 use crate::config::server::ServerSettings;
 use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
@@ -199,7 +199,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
                 &ready.command_prefix,
             )?;
             if http.remembers_listen
-                && let Err(error) = listen_record::save(&data, http.listen)
+                && let Err(error) = remembered::save_listen(&data, http.listen)
             {
                 tracing::warn!(%error, "cannot remember the address to listen on");
             }

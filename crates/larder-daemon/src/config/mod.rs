@@ -16,11 +16,11 @@ pub mod backup_record;
 mod certificate;
 mod database;
 pub mod key_file;
-pub mod listen_record;
 pub mod logging;
 pub mod options;
 mod own_files;
 mod provider;
+pub mod remembered;
 pub mod server;
 
 use backup_record::DriveBackup;

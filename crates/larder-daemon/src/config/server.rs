@@ -87,7 +87,7 @@ impl Config {
     pub fn server_for(&self, data: &Path, options: &ServerOptions) -> Result<ServerSettings> {
         let mut options = options.clone();
         if self.file.listen.is_none()
-            && let Some(remembered) = super::listen_record::load(data)
+            && let Some(remembered) = super::remembered::listen(data)
         {
             let address = match options.listen {
                 Some(given) => given.replacing(remembered),
@@ -489,7 +489,8 @@ mod tests {
         assert_eq!(listen("8080").to_string(), "127.0.0.1:8080");
         assert_eq!(listen("::").to_string(), "[::]:4918");
 
-        crate::config::listen_record::save(data.path(), listen("0.0.0.0")).expect("it is saved");
+        crate::config::remembered::save_listen(data.path(), listen("0.0.0.0"))
+            .expect("it is saved");
         assert_eq!(listen("8080").to_string(), "0.0.0.0:8080");
         assert_eq!(listen(":8080"), listen("8080"));
 

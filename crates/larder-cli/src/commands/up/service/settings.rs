@@ -8,8 +8,8 @@ use crate::context::CliContext;
 use larder_core::{Error, Result};
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
 use larder_daemon::config::backup_record::{BackupRecord, as_directory};
-use larder_daemon::config::listen_record;
 use larder_daemon::config::options::{ListenAddress, ServerOptions};
+use larder_daemon::config::remembered;
 use larder_daemon::notify::NotifyTarget;
 use larder_system::shell::shell_quote;
 use larder_system::tls::self_signed;
@@ -37,7 +37,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
         Some(ListenAddress::Socket(address)) => Some(address),
         Some(ListenAddress::Port(_)) => Some(context.config.server_for(data, options)?.listen),
         None if has_setting => None,
-        None => listen_record::load(data),
+        None => remembered::listen(data),
     };
     if let Some(listen) = listen {
         text = with_setting(&text, "listen", &json!(listen.to_string()));

@@ -10,13 +10,13 @@ use std::path::Path;
 const LISTEN_FILE: &str = "listen.json";
 
 /// Returns the address that the server in `data` was last told to listen on.
-pub fn load(data: &Path) -> Option<SocketAddr> {
+pub fn listen(data: &Path) -> Option<SocketAddr> {
     serde_json::from_slice(&std::fs::read(data.join(LISTEN_FILE)).ok()?).ok()
 }
 
 /// Remembers an address that the server is listening on. Port 0 is for one run only.
-pub fn save(data: &Path, address: SocketAddr) -> Result<()> {
-    if address.port() == 0 || load(data) == Some(address) {
+pub fn save_listen(data: &Path, address: SocketAddr) -> Result<()> {
+    if address.port() == 0 || listen(data) == Some(address) {
         return Ok(());
     }
     save_json(&Disk::new(data.to_owned(), None), LISTEN_FILE, &address)
