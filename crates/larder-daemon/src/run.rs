@@ -203,6 +203,11 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             {
                 tracing::warn!(%error, "cannot remember the address to listen on");
             }
+            if http.remembers_notify
+                && let Err(error) = remembered::save_notify(&data, http.notify.as_ref())
+            {
+                tracing::warn!(%error, "cannot remember where to send notifications");
+            }
 
             let services = opened.services()?;
             services

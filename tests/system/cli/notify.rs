@@ -189,6 +189,28 @@ fn a_url_hears_about_bursts_from_every_frontend_and_the_named_command_undoes_the
 }
 
 #[test]
+fn a_url_is_still_notified_after_a_restart_without_the_option() {
+    let (url, requests) = listen();
+    let env = TestEnv::new();
+    let first_start = ["up", "--daemon", "--no-mount", "--listen", "127.0.0.1:0"];
+    env.run(
+        &[&first_start[..], &["--notify", &url]].concat(),
+        TIMEOUT_SECS,
+    )
+    .ok();
+    env.run(&["stop"], TIMEOUT_SECS).ok();
+
+    let server = env.start();
+    env.run(&["admin", "notify"], TIMEOUT_SECS);
+    let request = next_with(&requests, "test message");
+    assert!(
+        request.contains("\nauthorization: Basic YW5uOmh1bnRlcjI=\r"),
+        "{request}"
+    );
+    server.stop();
+}
+
+#[test]
 fn a_command_hears_about_problems_and_other_projects_and_its_failure_is_visible() {
     if let Some(reason) = missing_requirement(false, &["cc", "prlimit"]) {
         return skip(&reason);

@@ -7,7 +7,8 @@
 //! - `server` resolves the server settings, `certificate` the TLS settings, `provider` the OpenID
 //!   login settings, `backup` the backup settings and `database` the cluster setting.
 //! - `key_file` reads encryption keys, and `own_files` lists the files that stay on this machine.
-//! - `backup_record` is the backup configuration saved in a data directory.
+//! - `backup_record` is the backup configuration saved in a data directory, and `remembered` has
+//!   the other saved options.
 //! - `logging` sets up logging, and `audited` lists the settings tracked by the audit log.
 
 pub mod audited;

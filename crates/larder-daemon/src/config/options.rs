@@ -292,7 +292,7 @@ pub struct ServerOptions {
     #[arg(help_heading = "High availability")]
     pub cluster: Option<String>,
     /// URL or shell command that receives a message when a problem begins or ends, and when
-    /// someone replaces or deletes many old files
+    /// someone replaces or deletes many old files. A URL is remembered for the next start
     #[arg(
         long,
         env = "LARDER_NOTIFY",

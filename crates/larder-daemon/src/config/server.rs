@@ -75,6 +75,8 @@ pub struct ServerSettings {
     pub rooms: RoomLimits,
     /// Where notifications go, if anywhere.
     pub notify: Option<NotifyTarget>,
+    /// True if `notify` was given as an option, and should be remembered for the next start.
+    pub remembers_notify: bool,
     /// The folders to show in place, as absolute paths. They need not exist.
     pub show: Vec<PathBuf>,
     /// The files that a shown folder leaves out, in addition to those of the store's settings.
@@ -82,8 +84,8 @@ pub struct ServerSettings {
 }
 
 impl Config {
-    /// Like [`Config::server`], but listens where the drive in `data` last did, unless an address
-    /// is configured.
+    /// Like [`Config::server`], but uses the `listen` and `notify` that the drive in `data`
+    /// remembers, unless they are configured.
     pub fn server_for(&self, data: &Path, options: &ServerOptions) -> Result<ServerSettings> {
         let mut options = options.clone();
         if self.file.listen.is_none()
@@ -95,7 +97,12 @@ impl Config {
             };
             options.listen = Some(ListenAddress::Socket(address));
         }
-        self.server(&options)
+
+        let mut settings = self.server(&options)?;
+        if options.notify.is_none() && self.file.notify.is_none() {
+            settings.notify = super::remembered::notify(data);
+        }
+        Ok(settings)
     }
 
     /// Returns the server settings.
@@ -161,6 +168,7 @@ impl Config {
                 .unwrap_or(false),
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,
+            remembers_notify: options.notify.is_some(),
             show: self.show(options)?,
             own_files: self.own_files(&GlobalOptions::default(), options),
         })
@@ -473,6 +481,31 @@ mod tests {
             })
             .is_none()
         );
+    }
+
+    #[test]
+    fn a_notify_url_is_remembered_until_another_target_replaces_it() {
+        let data = tempfile::tempdir().expect("the folder is created");
+        let start = |notify: Option<&str>| {
+            let options = ServerOptions {
+                notify: notify.map(str::to_owned),
+                ..ServerOptions::default()
+            };
+            let settings = Config::default().server_for(data.path(), &options);
+            let settings = settings.expect("the settings are valid");
+            if settings.remembers_notify {
+                crate::config::remembered::save_notify(data.path(), settings.notify.as_ref())
+                    .expect("it is saved");
+            }
+            settings.notify.map(|target| target.to_string())
+        };
+
+        for replacement in ["", "cat"] {
+            start(Some("https://ntfy.example/topic"));
+            assert_eq!(start(None).as_deref(), Some("ntfy.example"));
+            start(Some(replacement));
+            assert_eq!(start(None), None);
+        }
     }
 
     #[test]
