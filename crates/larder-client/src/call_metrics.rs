@@ -7,9 +7,9 @@ use larder_core::{
     NodeWithXattrs, OutboxEntry, Result,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, Origin,
-    PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage, TreePage,
-    WantedSlices, WireCopies, WireMove,
+    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, HostedOnlyFile,
+    Origin, PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage,
+    TreePage, WantedSlices, WireCopies, WireMove,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl Origin for CountedOrigin {
         self.count(Call::Lookup, |origin| origin.states(names, nodes))
     }
 
-    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {
+    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<HostedOnlyFile>> {
         self.count(Call::Lookup, |origin| origin.hosted_only(files))
     }
 

@@ -15,13 +15,13 @@ use larder_core::{
     OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES,
-    Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireCopies, WireDepartures,
-    WireEntry, WireLocation, WireLock, WireLockedFiles, WireMove, WireMoved, WireNodeIds, WirePage,
-    WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest,
-    WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name,
-    parse_number,
+    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, HostedOnlyFile,
+    MAX_QUERY_NODES, Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject,
+    RulesRecord, SendingPause, StatePage, TreePage, WantedSlices, WireChange, WireChanges,
+    WireCopies, WireDepartures, WireEntry, WireHostedOnly, WireLocation, WireLock, WireLockedFiles,
+    WireMove, WireMoved, WireNodeIds, WirePage, WireProject, WireResolvedPath, WireRulesUpdate,
+    WireSpace, WireStatePage, WireStateRequest, WireTreePage, WireTreeRequest, encode_cursor,
+    escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -362,13 +362,19 @@ impl Origin for HttpOrigin {
         })
     }
 
-    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {
+    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<HostedOnlyFile>> {
         let mut hosted = Vec::new();
         for batch in files.chunks(MAX_QUERY_NODES) {
-            let response: WireNodeIds =
+            let response: WireHostedOnly =
                 self.json(Method::POST, "/held/only", encode_nodes(batch))?;
-            for id in response.nodes {
-                hosted.push(NodeId(parse_number(&id)?));
+            let lists = [(response.connected, true), (response.disconnected, false)];
+            for (ids, is_host_connected) in lists {
+                for id in ids {
+                    hosted.push(HostedOnlyFile {
+                        node: NodeId(parse_number(&id)?),
+                        is_host_connected,
+                    });
+                }
             }
         }
         Ok(hosted)

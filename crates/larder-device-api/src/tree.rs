@@ -6,10 +6,12 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, Role, existing, stop};
 use larder_device_proto::{
-    MAX_QUERY_NODES, MAX_TREE_FOLDERS, WireEntry, WireNodeIds, WirePage, WireProject,
-    WireResolvedPath, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes, parse_number,
+    MAX_QUERY_NODES, MAX_TREE_FOLDERS, WireEntry, WireHostedOnly, WireNodeIds, WirePage,
+    WireProject, WireResolvedPath, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
+    parse_number,
 };
 use larder_drive::Drive;
+use larder_services::HostInfo;
 use larder_store::DirEntry;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -73,17 +75,28 @@ pub(crate) async fn hosted_only(
     }
 
     let drive = service.drive.clone();
-    let find = move || -> Result<WireNodeIds> {
-        let mut nodes = Vec::new();
+    let (hosts, project) = (service.services().hosts().clone(), service.number);
+    let find = move || -> Result<WireHostedOnly> {
+        let mut found = WireHostedOnly::default();
         for id in files {
             stop::check()?;
-            if let Some(file) = existing(drive.catalog().node(id))?
-                && drive.hosted().is_hosted_only(&file)?
-            {
-                nodes.push(id.to_string());
+            let Some(file) = existing(drive.catalog().node(id))? else {
+                continue;
+            };
+            if !drive.hosted().is_hosted_only(&file)? {
+                continue;
+            }
+
+            // A folder that is shown in place has no host device.
+            let devices = hosts.hosts_for_file(project, &drive, &file)?;
+            let is_connected = |host: &HostInfo| host.is_online || host.pause.is_some();
+            if drive.hosted().is_in_place() || devices.iter().any(is_connected) {
+                found.connected.push(id.to_string());
+            } else {
+                found.disconnected.push(id.to_string());
             }
         }
-        Ok(WireNodeIds { nodes })
+        Ok(found)
     };
     let found = service.queue.call(find).await?;
     Ok(response::json(StatusCode::OK, &found))

@@ -30,6 +30,25 @@ pub struct HostedFile {
     pub hash: Option<ChunkId>,
 }
 
+/// A file whose content depends on a host device, because the server lacks that content or only
+/// caches it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostedOnlyFile {
+    /// The file.
+    pub node: NodeId,
+    /// True if one of the file's hosts is connected to the server.
+    pub is_host_connected: bool,
+}
+
+/// The response of `POST /projects/PROJECT/held/only`, which lists [`HostedOnlyFile`]s.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct WireHostedOnly {
+    /// The files with a connected host, as decimal strings.
+    pub connected: Vec<String>,
+    /// The files without a connected host, as decimal strings.
+    pub disconnected: Vec<String>,
+}
+
 /// The JSON form of [`HostedFile`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireHostedFile {

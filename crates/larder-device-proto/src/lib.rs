@@ -60,8 +60,8 @@ pub use file_chunk::FileChunk;
 pub use following::{MAX_CHECKED_PROJECTS, WireCheckRequest, WireDeviceNews, WirePosition};
 pub use frame::FrameHeader;
 pub use host::{
-    ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause,
-    WireHostState, WireHostedFile, WireHostedFiles,
+    ChunkCall, ChunkReply, HostedFile, HostedOnlyFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES,
+    SendingPause, WireHostState, WireHostedFile, WireHostedFiles, WireHostedOnly,
 };
 pub use limits::{
     CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,

@@ -229,7 +229,7 @@ pub struct WireStatePage {
     pub cursor: String,
 }
 
-/// A list of nodes, in a query or in its response.
+/// The nodes that a query asks about.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireNodeIds {
     /// Up to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) node ids, as decimal strings.

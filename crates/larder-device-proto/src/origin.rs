@@ -4,8 +4,8 @@
 //! before use.
 
 use crate::{
-    Cancel, Departure, FileChunk, HostedFile, NewPlace, RemoteLock, RulesRecord, SendingPause,
-    WantedSlices, WireCopies, WireMove,
+    Cancel, Departure, FileChunk, HostedFile, HostedOnlyFile, NewPlace, RemoteLock, RulesRecord,
+    SendingPause, WantedSlices, WireCopies, WireMove,
 };
 use bytes::Bytes;
 use larder_core::{
@@ -352,7 +352,7 @@ pub trait Origin: Send + Sync {
 
     /// Returns the `files` whose content depends on a host device, because the server lacks that
     /// content or only caches it. A user who could not upload the files gets an empty list.
-    fn hosted_only(&self, _files: &[NodeId]) -> Result<Vec<NodeId>> {
+    fn hosted_only(&self, _files: &[NodeId]) -> Result<Vec<HostedOnlyFile>> {
         Ok(Vec::new())
     }
 

@@ -37,7 +37,8 @@ impl FreeArgs {
         context.show(&response, |shown: FreeResponse| format_freed(&shown.freed))?;
 
         let FreeResponse { freed, .. } = client::decode(&response)?;
-        if freed.skipped_projects.is_empty() && freed.last_copy_files == 0 {
+        let unconfirmed_files = freed.last_copy_files + freed.hostless_files;
+        if freed.skipped_projects.is_empty() && unconfirmed_files == 0 {
             Ok(ExitCode::SUCCESS)
         } else {
             Ok(ExitCode::FAILURE)
@@ -54,6 +55,10 @@ fn format_freed(response: &FreeReport) -> String {
         (
             response.last_copy_files,
             "damaged or missing on the server, so this may be the last copy",
+        ),
+        (
+            response.hostless_files,
+            "published by a device that is offline, so this may be the last copy",
         ),
         (
             response.fetching_files,

@@ -41,6 +41,8 @@ pub struct FreeReport {
     pub fetching_files: u64,
     /// Files skipped because the server has lost content that this device has.
     pub last_copy_files: u64,
+    /// Published files that were skipped because their host is not connected, and may be gone.
+    pub hostless_files: u64,
     /// The projects in which nothing could be freed.
     pub skipped_projects: Vec<SkippedProject>,
 }
@@ -296,10 +298,26 @@ impl Selection {
         let Some(server) = &target.server else {
             return Ok(());
         };
-        let lost = lost_files(&**server, &to_confirm).map_err(unconfirmed_error)?;
+        let mut lost = lost_files(&**server, &to_confirm).map_err(unconfirmed_error)?;
+
+        // The content of a published file is on its host, even if the server has cached it.
+        let mut files: Vec<NodeId> = to_confirm.iter().map(|(_, file)| *file).collect();
+        files.dedup();
+        let mut hostless = HashSet::new();
+        for file in server.hosted_only(&files).map_err(unconfirmed_error)? {
+            lost.remove(&file.node);
+            if !file.is_host_connected {
+                hostless.insert(file.node);
+            }
+        }
         self.report.last_copy_files += lost.len() as u64;
-        let last_copies = to_confirm.iter().filter(|(_, file)| lost.contains(file));
-        self.spared.extend(last_copies.map(|(id, _)| *id));
+        self.report.hostless_files += hostless.len() as u64;
+
+        for (id, file) in to_confirm {
+            if lost.contains(&file) || hostless.contains(&file) {
+                self.spared.insert(id);
+            }
+        }
         Ok(())
     }
 
@@ -310,7 +328,7 @@ impl Selection {
     }
 }
 
-/// Returns the files of those `chunks` that the server has lost. Finds nothing for a viewer, who
+/// Returns the files of those `chunks` that the server lacks. Finds nothing for a viewer, who
 /// may not ask the server about chunks.
 fn lost_files(server: &dyn Origin, chunks: &[(ChunkId, NodeId)]) -> Result<HashSet<NodeId>> {
     let mut lost = HashSet::new();
@@ -322,12 +340,6 @@ fn lost_files(server: &dyn Origin, chunks: &[(ChunkId, NodeId)]) -> Result<HashS
         };
         let affected = batch.iter().filter(|(id, _)| missing.contains(id));
         lost.extend(affected.map(|(_, file)| *file));
-    }
-
-    // The content of a published file is on its host.
-    let files: Vec<NodeId> = lost.iter().copied().collect();
-    for file in server.hosted_only(&files)? {
-        lost.remove(&file);
     }
     Ok(lost)
 }

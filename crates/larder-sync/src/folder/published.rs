@@ -27,7 +27,8 @@ pub(super) fn plan_uploads(
     }
 
     let nodes: Vec<NodeId> = matches.iter().map(|(_, _, node)| *node).collect();
-    let published: HashSet<NodeId> = origin.hosted_only(&nodes)?.into_iter().collect();
+    let hosted = origin.hosted_only(&nodes)?;
+    let published: HashSet<NodeId> = hosted.iter().map(|file| file.node).collect();
 
     let mut uploads = FileCopies::new();
     for (index, path, node) in matches {

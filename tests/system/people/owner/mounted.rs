@@ -399,6 +399,42 @@ memory.flush()";
 }
 
 #[test]
+fn a_published_file_is_freed_only_while_its_host_is_connected() {
+    let Some(world) = World::with_deadline("5", &[]) else {
+        return;
+    };
+    let folder = world.owner.path("footage");
+    fs::create_dir(&folder).expect("the folder is created");
+    let mut random = Random::seeded();
+    for name in ["film", "photo"] {
+        fs::write(folder.join(name), random.bytes(MIB as usize)).expect("the file is written");
+    }
+    let publisher = world.publish(&folder);
+    for name in ["film", "photo"] {
+        assert!(eventually(|| fs::read(world.file(name)).is_ok()));
+    }
+    let run = |command: &str, name: &str| {
+        let path = world.file(name).display().to_string();
+        world.member.run(&[command, &path], TIMEOUT_SECS)
+    };
+
+    // The kernel reports that a file was closed only after `close` has returned.
+    assert!(eventually(
+        || run("free", "photo").stdout == "Freed 1.0 MiB\n"
+    ));
+
+    drop(publisher);
+    assert!(eventually(|| !world.is_online()));
+    let kept = run("free", "film");
+    assert!(
+        kept.code() == 1 && kept.stdout.contains("Kept 1 file: published by"),
+        "{kept}"
+    );
+    let status = run("status", "film").stdout;
+    assert!(status.contains("Available on this device"), "{status}");
+}
+
+#[test]
 fn a_published_video_is_fetched_whole_before_it_is_edited() {
     let Some(world) = World::with_deadline("5", &[]) else {
         return;
