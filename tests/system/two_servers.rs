@@ -1,11 +1,12 @@
 //! Tests failover between two servers, with a real PostgreSQL and a bucket. `cluster` tests
 //! failover under load, and with a network between the servers.
 
+use crate::support::disk::{DISK_MIB, SmallDisk};
 use crate::support::http::{Client, JSON};
 use crate::support::process::{self, signal};
 use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::websocket::HANDSHAKE;
-use crate::support::{eventually, free_port, skip};
+use crate::support::{eventually, free_port, is_root, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::objects::MemoryObjects;
@@ -136,6 +137,11 @@ impl Machine {
             .body
     }
 
+    fn lacks_standby(&self) -> bool {
+        let status = self.client().ok("GET", "/api/server/status", &[], b"");
+        status.text().contains("no_standby")
+    }
+
     fn health(&self) -> Option<u16> {
         Client::anonymous(self.address)
             .send("GET", "/healthz", &[], b"")
@@ -175,23 +181,40 @@ fn operator_hears_of_a_failover_and_of_a_missing_standby() {
         return;
     };
     let [first, second] = [0; 2].map(|_| backends.machine());
-    let lacks_standby = |machine: &Machine| {
-        let status = machine.client().ok("GET", "/api/server/status", &[], b"");
-        status.text().contains("no_standby")
-    };
     let primary = first.start_primary();
-    assert!(lacks_standby(&first));
+    assert!(first.lacks_standby());
 
     let messages = second.env.path("messages");
     let standby = second.start_standby(&["--notify", &format!("cat >> {}", messages.display())]);
-    assert!(eventually(|| !lacks_standby(&first)));
+    assert!(eventually(|| !first.lacks_standby()));
 
     fail_over(&primary, libc::SIGTERM, &standby);
-    assert!(lacks_standby(&second));
+    assert!(second.lacks_standby());
     let received = || fs::read_to_string(&messages).unwrap_or_default();
     assert!(eventually(
         || received().contains("has handed the drive over")
     ));
+}
+
+#[test]
+fn a_standby_with_a_full_disk_is_not_ready() {
+    if !is_root() {
+        return skip("mounting a small disk requires root");
+    }
+    let Some(backends) = Backends::start() else {
+        return;
+    };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let _disk = SmallDisk::mount(second.env.data_dir());
+    let _primary = first.start_primary();
+    let _standby = second.start_standby(&[]);
+    assert!(eventually(|| !first.lacks_standby()));
+
+    let filler = second.env.data_dir().join("filler");
+    assert!(fs::write(&filler, vec![1; (DISK_MIB << 20) as usize + 1]).is_err());
+    assert!(eventually(|| first.lacks_standby()));
+    fs::remove_file(filler).expect("the file is deleted");
+    assert!(eventually(|| !first.lacks_standby()));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use super::sd_notify;
 use crate::backup::start;
+use crate::backup::status::is_disk_full;
 use crate::config::StoreSettings;
 use crate::config::backup::BackupConfig;
 use crate::config::backup_record::DriveBackup;
@@ -18,6 +19,7 @@ use larder_store::log::LogDeps;
 use larder_store::log::backup::Standby;
 use larder_store::workers;
 use larder_system::actor;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -116,8 +118,8 @@ struct PrimaryWatch<'a> {
 struct Following {
     /// True while another server is the primary and the database confirms that the backup exists.
     is_enabled: AtomicBool,
-    /// True if the last attempt to catch up succeeded.
-    has_caught_up: AtomicBool,
+    /// True if the last attempt to catch up succeeded, and the disk has room for a primary's writes.
+    is_ready: AtomicBool,
 }
 
 impl<'a> PrimaryWatch<'a> {
@@ -136,8 +138,8 @@ impl<'a> PrimaryWatch<'a> {
 
         let following = Arc::<Following>::default();
         let standby = Standby::new(&plan.store.data, &deps, &backup.deps);
-        let shared = following.clone();
-        let run = move |stop: &Stop| follow_backup(standby, &shared, stop);
+        let (data, shared) = (plan.store.data.clone(), following.clone());
+        let run = move |stop: &Stop| follow_backup(standby, &data, &shared, stop);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
 
         Ok(Self {
@@ -161,7 +163,7 @@ impl<'a> PrimaryWatch<'a> {
             self.has_seen_primary = true;
             self.database_lost_at = None;
             // A report that fails must not delay a takeover. The primary raises the problem.
-            if self.following.has_caught_up.load(Ordering::Relaxed)
+            if self.following.is_ready.load(Ordering::Relaxed)
                 && let Err(error) = self.candidate.report_ready()
             {
                 tracing::warn!(%error, "cannot tell the primary that this standby is ready");
@@ -222,7 +224,7 @@ fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
 
 /// Keeps the data directory caught up with the backup while that is enabled, until `stop` is set.
 /// Polls more often until the first attempt, so that it starts promptly.
-fn follow_backup(mut standby: Standby, following: &Following, stop: &Stop) {
+fn follow_backup(mut standby: Standby, data: &Path, following: &Following, stop: &Stop) {
     let mut is_failing = false;
     let mut pause = POLL_INTERVAL;
     while workers::idle(|| stop.pause(pause)) {
@@ -237,9 +239,9 @@ fn follow_backup(mut standby: Standby, following: &Following, stop: &Stop) {
             tracing::warn!(%error, "cannot follow the backup");
         }
         is_failing = followed.is_err();
-        following
-            .has_caught_up
-            .store(!is_failing, Ordering::Relaxed);
+
+        let is_ready = !is_failing && !is_disk_full(data);
+        following.is_ready.store(is_ready, Ordering::Relaxed);
         pause = FOLLOW_INTERVAL;
     }
 }
