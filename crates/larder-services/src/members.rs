@@ -371,7 +371,8 @@ impl Members {
         }
         // Omit the numbers, which would reveal the user's usage in other projects.
         let message = format!("the project would exceed the quota of {name}");
-        Err(Error::new(ErrorKind::QuotaExceeded, message))
+        let hint = format!("an admin can raise it with `larder user change {name} --quota SIZE`");
+        Err(Error::new(ErrorKind::QuotaExceeded, message).with_hint(hint))
     }
 
     /// Gives a user a role in a project, adding them as a member if necessary. The caller must

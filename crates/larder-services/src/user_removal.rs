@@ -126,7 +126,7 @@ impl Services {
         }
         let message = format!("{user} has shared their private project, but not with {successor}");
         Err(Error::denied(message).with_hint(format!(
-            "make one of the members of the project {} its owner first",
+            "hand it to one of its members first, with `larder project transfer {} USER`",
             project.id
         )))
     }

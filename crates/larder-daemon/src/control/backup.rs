@@ -191,7 +191,8 @@ pub fn execute(
             let mut on_fetched = progress_counter("Fetching", &mut fetched_bytes, None, progress);
             let current = (backup, &*drive_backup);
             let loss = accepted_loss(force, no_download);
-            let former_copies = copy::list(opened.data());
+            let mut former_copies = copy::list(opened.data());
+            former_copies.retain(|copy| !copy.has_become(&drive_backup));
             restart(
                 opened,
                 current,
