@@ -339,8 +339,8 @@ async fn run_space_step(
     })
 }
 
-/// Reclaims the space of failed and aborted writes, and of large histories, whenever the disk is
-/// full or nearly full.
+/// Reclaims the space of failed and aborted writes, of inactive uploads and of large histories,
+/// whenever the disk is full or nearly full.
 async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     // A mirror evicts chunks instead.
     if handler.opened().is_device() {
@@ -367,6 +367,9 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
         if is_full || has_thinned {
             collect_garbage(handler.clone()).await;
         }
+        if run_space_step(&handler, evict_uploads_as_last_resort).await {
+            collect_garbage(handler.clone()).await;
+        }
         handler.opened().store.leases().shortage().finish_request();
 
         // Repeated failing uploads must not keep the disk busy with collections.
@@ -375,6 +378,16 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
             pause = pause.max(started.elapsed() * GC_PAUSE_FACTOR);
         }
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Evicts the inactive uploads if no space is left. Returns true if there were any.
+fn evict_uploads_as_last_resort(opened: &OpenDrive) -> Result<bool> {
+    match opened.open_services() {
+        Some(services) if opened.fill_level()?.is_exhausted() => {
+            services.uploads().evict_inactive()
+        }
+        _ => Ok(false),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::support::server::{Server, TestEnv};
 use larder_testkit::Random;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 /// The size of each test file.
 const FILE_BYTES: usize = 4 << 20;
@@ -60,6 +61,36 @@ fn write_in_mount(path: &Path, content: &[u8]) -> std::io::Result<()> {
 
 fn is_full(result: std::io::Result<()>) -> bool {
     result.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSPC))
+}
+
+#[test]
+fn an_abandoned_upload_gives_way_on_a_full_disk() {
+    if let Some(reason) = support::missing_requirement(false, &["cc", "mount", "umount"]) {
+        return support::skip(&reason);
+    }
+    if !support::is_root() {
+        return support::skip("only root can mount a small disk");
+    }
+    let (clock, env) = TestEnv::new().with_clock();
+    let _disk = SmallDisk::with_size(env.data_dir(), 96);
+    let server = env.start();
+    let mut random = Random::seeded();
+    let mut is_stored = |path: &str| {
+        let content = random.bytes(FILE_BYTES);
+        let response = server.client().send("PUT", path, &[], &content);
+        response.is_ok_and(|response| response.is_success())
+    };
+
+    let upload = "/remote.php/dav/uploads/admin/video";
+    server.client().ok("MKCOL", upload, &[], b"");
+    let stored_parts = (1..100).take_while(|part| is_stored(&format!("{upload}/{part:06}")));
+    assert!((10..24).contains(&stored_parts.count()));
+    assert!(!is_stored("/dav/home/report"), "an active upload is kept");
+
+    clock.set(600);
+    clock.advance(Duration::from_secs(600));
+    assert!(support::eventually(|| is_stored("/dav/home/report")));
+    server.stop();
 }
 
 #[test]

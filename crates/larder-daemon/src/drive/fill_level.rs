@@ -61,6 +61,12 @@ impl FillLevel {
         self.available_bytes < self.share_bytes(1)
     }
 
+    /// Returns true if next to nothing is left. On a large disk, [`FillLevel::is_full`] still leaves
+    /// gigabytes.
+    pub(crate) fn is_exhausted(self) -> bool {
+        self.is_full() && self.available_bytes < LAST_RESORT_BYTES
+    }
+
     /// Returns how many bytes thinning a history must free, or `None` if there is room enough. The
     /// bound spares ordinary documents, whose histories are not what fills a disk.
     pub(crate) fn min_thinned_bytes(self) -> Option<u64> {

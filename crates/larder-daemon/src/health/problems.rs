@@ -24,6 +24,8 @@ use std::path::Path;
 pub const MIN_OPEN_FILES: u64 = 4096;
 /// A purge is worth suggesting if it frees [`MIN_FREE_BYTES`], or this share of a small drive.
 const WORTHWHILE_PERCENT: u64 = 10;
+/// What [`largest_cause`] calls the space of resumable uploads.
+const UPLOADS_CAUSE: &str = "unfinished uploads";
 /// A certificate with fewer seconds than this left has missed its renewal.
 const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
 
@@ -268,6 +270,12 @@ impl Checks<'_> {
         } else if self.backup.as_ref().is_some_and(BackupResponse::is_behind) {
             "Some space is freed only once the backup has caught up. Run `larder backup status`, \
              which shows what is in the way."
+        } else if space
+            .as_ref()
+            .is_some_and(|space| largest_cause(space, level).1 == UPLOADS_CAUSE)
+        {
+            "Make room on that disk if those uploads are to finish. When another write needs their \
+             space, the uploads that have been inactive for five minutes are removed."
         } else if let Some(step) = space
             .as_ref()
             .and_then(|space| purge_step(space, level.available_bytes))
@@ -369,7 +377,7 @@ fn largest_cause(space: &SpaceReport, level: FillLevel) -> (u64, &'static str) {
         (used.version_bytes, "old versions"),
         (used.purgeable_bytes, "deleted files"),
         (spared_bytes, "replaced files and deleted projects"),
-        (used.upload_bytes, "unfinished uploads"),
+        (used.upload_bytes, UPLOADS_CAUSE),
         (space.garbage_bytes, "remains that await garbage collection"),
         (space.overhead_bytes, "the index, thumbnails and reserve"),
     ];

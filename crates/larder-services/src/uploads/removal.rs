@@ -11,6 +11,7 @@ use crate::retry;
 use larder_core::{ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::RecordRange;
+use std::collections::HashSet;
 
 /// The number of uploads read per batch.
 const UPLOAD_BATCH_SIZE: usize = 100;
@@ -49,6 +50,34 @@ impl Uploads {
                 matches!(self.shares.accepts_uploads(id, upload.project), Ok(false))
             })
         })
+    }
+
+    /// Evicts the unfinished uploads that have not been used for five minutes, to make room on a full
+    /// disk. Their clients still have the files, and start again. Returns true if there were any.
+    ///
+    /// # Errors
+    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop
+    /// the removal of the others.
+    pub fn evict_inactive(&self) -> Result<bool> {
+        let mut has_inactive = false;
+        let mut active_partial_ids = HashSet::new();
+        let by_last_use = Some(Upload::BY_LAST_USE);
+        for upload in self
+            .records
+            .scan::<Upload>(by_last_use, RecordRange::All, UPLOAD_BATCH_SIZE)
+        {
+            let upload = upload?.record;
+            if self.is_active(&upload) {
+                active_partial_ids.extend(upload.partial_ids);
+            } else {
+                has_inactive = true;
+            }
+        }
+
+        self.remove_uploads(Upload::BY_LAST_USE, &RecordRange::All, |upload| {
+            !self.is_active(upload) && !active_partial_ids.contains(&upload.id())
+        })?;
+        Ok(has_inactive)
     }
 
     /// Removes a user's uploads to one project, or to all projects.
