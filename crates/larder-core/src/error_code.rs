@@ -120,6 +120,7 @@ error_codes! {
     UnknownCommand = "unknown-command",
         "Command line only: the running process is a different version.";
     Interrupted = "interrupted", "Command line only: a signal stopped the command.";
+    Unsent = "unsent", "Command line only: changes to the path have not reached the server yet.";
 }
 
 impl ErrorCode {

@@ -193,6 +193,19 @@ impl OutboxStep {
         }
     }
 
+    /// Returns the nodes that lose a name or their content in the step.
+    pub fn displaced_nodes(&self) -> Vec<NodeId> {
+        match self {
+            OutboxStep::Content { node, .. } | OutboxStep::Unlink { node, .. } => vec![*node],
+            OutboxStep::Rename { node, over, .. } => match over {
+                Some((replaced, _)) => vec![*node, *replaced],
+                None => vec![*node],
+            },
+            OutboxStep::Exchange { a, b } => vec![a.1, b.1],
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the file whose last name the step may remove. If the file has earlier steps in the
     /// outbox, the name is its last one on this device.
     pub fn removed_file(&self) -> Option<NodeId> {

@@ -5,6 +5,7 @@
 
 pub mod conflicts;
 pub mod deleted_folders;
+pub mod links;
 pub mod locks;
 pub mod names;
 pub mod open_files;

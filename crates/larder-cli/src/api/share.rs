@@ -6,14 +6,22 @@ use super::{format_expiry, parse_expiry, parse_size};
 use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
-use crate::prompt;
+use crate::{prompt, screen, target};
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorCode, Result};
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
 use larder_rest_proto::{NewShare, Project, Share, ShareKind};
 use larder_services::generate_password;
+use larder_system::clock::tick;
 use serde_json::{Value, json};
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
+
+/// How long to wait for a mount to send the changes that a link would otherwise miss.
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Share files with a link that works without an account
 #[derive(Args, Debug)]
@@ -113,6 +121,7 @@ impl ShareArgs {
 
         match self.command {
             ShareCommand::Add(args) => {
+                check_sent(context, &args.path, &target)?;
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
@@ -123,7 +132,10 @@ impl ShareArgs {
                     format_created(&share.entry, share.added_field("generated_password"), note)
                 })?;
             }
-            ShareCommand::Show { .. } => show_own(context, server, &shares_path, &target.path)?,
+            ShareCommand::Show { path } => {
+                check_sent(context, &path, &target)?;
+                show_own(context, server, &shares_path, &target.path)?;
+            }
             ShareCommand::List { .. } => {
                 let api_path = if target.path.is_empty() {
                     shares_path
@@ -194,6 +206,39 @@ impl CreateArgs {
         }
         Ok(created)
     }
+}
+
+/// Checks that a link to `argument` would show what the user sees in their mount. For example, the
+/// user has deleted the private photos in a folder, and the device has not sent that yet.
+fn check_sent(context: &CliContext, argument: &str, target: &ProjectPath) -> Result<()> {
+    let Ok((source, _)) = target::remote(Path::new(argument)) else {
+        return Ok(());
+    };
+    let store = context.store_in(Some(source))?;
+    let is_ready = || {
+        let path = target.path.clone();
+        let response = client::send_to_running(&store, &ControlRequest::IsReadyToShare { path })?;
+        Ok::<_, Error>(response != Some(Value::Bool(false)))
+    };
+
+    if is_ready()? {
+        return Ok(());
+    }
+
+    // A device delays the changes to a busy folder. If it cannot send them, the wait below fails.
+    let started = tick();
+    let _ = client::send_to_running(&store, &ControlRequest::Push { wait_ms: 0 });
+    while !is_ready()? {
+        if tick().since(started) >= SEND_TIMEOUT {
+            let message =
+                format!("{argument} has unsent changes, so a link would not show what you see");
+            return Err(Error::conflict(message)
+                .with_code(ErrorCode::Unsent)
+                .with_hint("wait for them with `larder push --wait`, and try again"));
+        }
+        screen::pause();
+    }
+    Ok(())
 }
 
 fn confirm_whole_project(project: &str) -> Result<()> {

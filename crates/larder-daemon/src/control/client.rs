@@ -400,7 +400,9 @@ fn round_trip(
 /// Returns true for read-only requests, which are safe to abandon. A suspended process would still
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
-    use ControlRequest::{Attach, Emblems, IsSent, Metrics, Push, Status, Why, WhyFetched};
+    use ControlRequest::{
+        Attach, Emblems, IsReadyToShare, IsSent, Metrics, Push, Status, Why, WhyFetched,
+    };
     matches!(
         request,
         ControlRequest::Folders {
@@ -408,6 +410,7 @@ fn is_read_only(request: &ControlRequest) -> bool {
         } | Attach
             | Status { .. }
             | Emblems { .. }
+            | IsReadyToShare { .. }
             | IsSent { .. }
             | Metrics
             | Push { .. }

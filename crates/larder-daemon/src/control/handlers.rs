@@ -158,6 +158,9 @@ impl RequestHandler {
             ControlRequest::IsSent { path } => {
                 encode(self.is_sent(&project()?, &DrivePath::from_text(&path)?))
             }
+            ControlRequest::IsReadyToShare { path } => {
+                encode(self.is_ready_to_share(&project()?, &DrivePath::from_text(&path)?))
+            }
             ControlRequest::PutBack => encode(self.put_back(selected)),
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {

@@ -70,6 +70,11 @@ pub enum ControlRequest {
         /// The path in the project, as the REST API spells it. It need not exist.
         path: String,
     },
+    /// Tell whether a link to a path would show only what this device shows there.
+    IsReadyToShare {
+        /// The path in the project, as the REST API spells it.
+        path: String,
+    },
     /// Restore the files whose move to another project has not been uploaded yet.
     PutBack,
     /// Send or discard the changes that are held because of a new login.

@@ -649,6 +649,15 @@ impl RequestHandler {
         Ok(project.drive.unsaved().is_empty() && !session.pusher.uploads().has_changes_at(path)?)
     }
 
+    /// Returns true if the server has `path`, and shows nothing there that this device has removed
+    /// or replaced.
+    pub fn is_ready_to_share(&self, project: &OpenProject<'_>, path: &DrivePath) -> Result<bool> {
+        let Some(session) = project.remote_session() else {
+            return Ok(true);
+        };
+        Ok(!session.pusher.uploads().is_server_outdated_at(path)?)
+    }
+
     /// Sends changes now, even changes that would normally be delayed. This is what distinguishes
     /// `larder push` from `larder status`, which only reports them.
     fn flush(&self, session: &RemoteSession, started: Tick) -> Result<()> {

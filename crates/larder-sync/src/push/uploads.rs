@@ -6,14 +6,14 @@ use super::paused::{PausedEntries, Wait};
 use super::progress::Progress;
 use crate::Mirror;
 use crate::outbox::{QueueState, keys, pauses};
-use larder_core::{DrivePath, Error, NodeId, Result, existing};
+use larder_core::{DrivePath, Error, NodeId, OutboxStep, Result, existing};
 use larder_device_proto::Cancel;
 use larder_drive::fetch::{Pause, PausedPaths, is_at_or_below};
 use larder_drive::{Drive, is_in_tree};
 use larder_store::Durability;
 use larder_store::catalog::RawTable;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -182,6 +182,29 @@ impl Uploads {
     /// Returns true if an unsent change affects `path`, anything below it, or a name that leads to
     /// it. The path need not exist.
     pub fn has_changes_at(&self, path: &DrivePath) -> Result<bool> {
+        self.has_step_at(path, |_| true)
+    }
+
+    /// Like [`Uploads::has_changes_at`], but ignores new items below `path`. If this returns false,
+    /// the server shows nothing at `path` that the user has removed or replaced.
+    pub fn is_server_outdated_at(&self, path: &DrivePath) -> Result<bool> {
+        let mut new_nodes = HashSet::new();
+        self.has_step_at(path, |step| {
+            if let OutboxStep::Create { node, .. } = step {
+                new_nodes.insert(node.node.id);
+            }
+            let displaced = step.displaced_nodes();
+            displaced.iter().any(|node| !new_nodes.contains(node))
+        })
+    }
+
+    /// Returns true if an unsent step affects a name that leads to `path`, or if one that matches
+    /// `is_relevant` affects anything at or below it. The steps are visited oldest first.
+    fn has_step_at(
+        &self,
+        path: &DrivePath,
+        mut is_relevant: impl FnMut(&OutboxStep) -> bool,
+    ) -> Result<bool> {
         let (store, catalog) = (&self.mirror.store, self.mirror.local());
         let mut root = NodeId::ROOT;
         for name in path.names() {
@@ -195,10 +218,14 @@ impl Uploads {
         }
 
         for entry in store.entries() {
-            let steps = entry?.steps;
-            let mut nodes = steps.iter().flat_map(|step| step.touched().nodes);
-            if nodes.any(|id| is_at_or_below(catalog, id, root)) {
-                return Ok(true);
+            for step in entry?.steps {
+                if !is_relevant(&step) {
+                    continue;
+                }
+                let nodes = step.touched().nodes;
+                if nodes.iter().any(|id| is_at_or_below(catalog, *id, root)) {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)
