@@ -150,7 +150,7 @@ def _free(path):
         _unless_missing(lambda: command.run("admin", "cancel", path))
         report = command.run("free", path)
 
-    if report["last_copy_files"] or report["skipped_projects"]:
+    if report["last_copy_files"] or report["hostless_files"] or report["skipped_projects"]:
         raise Refused("unconfirmed")
     if report["pinned_files"]:
         raise Refused("pinned-below")
