@@ -3,6 +3,7 @@
 //!
 //! See `docs/decisions/0435-folder-sync-propagates-deletions.md`.
 
+use super::path::{ancestors, join, name};
 use super::row::{CommonState, ItemChange, ItemContent, Row, Rows, SideState};
 use super::{SyncAction, SyncPlan, TreePath};
 use crate::conflict::Side;
@@ -38,6 +39,10 @@ impl MaxDelete {
     /// `is_replaced` tells whether a file that is deleted on a side makes room for another file,
     /// as in a folder that was recreated. Such a file counts as changed instead of deleted.
     ///
+    /// Deletions inside a git repository's own folder neither count nor wait, unless the repository
+    /// itself is deleted. For example, `git gc` replaces thousands of objects and branch files with
+    /// packs, and a branch file that stayed behind would rewind its branch.
+    ///
     /// # Errors
     /// `Conflict` if every file changed on one side. The plan must not be executed in that case.
     pub fn hold_back(
@@ -58,12 +63,13 @@ impl MaxDelete {
                 .values()
                 .filter(|row| is_rewritten(row, source))
                 .count() as u64;
+            let is_guarded = |path: &[u8]| !is_in_repository(rows, source, path);
             let mut deleted = 0;
             for action in &plan.actions {
                 match deleted_file(action, side, rows) {
                     Some(path) if is_replaced(side, path) => changed += 1,
-                    Some(_) => deleted += 1,
-                    None => {}
+                    Some(path) if is_guarded(path) => deleted += 1,
+                    _ => {}
                 }
             }
 
@@ -73,8 +79,10 @@ impl MaxDelete {
             }
 
             let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
-            let is_deleted_here =
-                |action: &SyncAction| matches!(action, SyncAction::Delete(on, _) if *on == side);
+            let is_deleted_here = |action: &SyncAction| match action {
+                SyncAction::Delete(on, path) => *on == side && is_guarded(path),
+                _ => false,
+            };
 
             if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts)
             {
@@ -141,6 +149,19 @@ fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
         .values()
         .filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone);
     !rows.values().any(has_item) && lost.count() as u64 == base_counts.items
+}
+
+/// Returns true if `path` is inside a git folder that `side` has not deleted. `HEAD` alone would
+/// not tell, because it comes back if the other side has switched branches.
+fn is_in_repository(rows: &Rows, side: Side, path: &[u8]) -> bool {
+    let Some(dir) = ancestors(path).find(|dir| name(dir) == b".git") else {
+        return false;
+    };
+
+    // Every repository has these files. Source: gitrepository-layout(5).
+    let essential = [dir.to_vec(), join(dir, b"HEAD"), join(dir, b"config")];
+    let mut found = essential.iter().filter_map(|path| rows.get(path));
+    found.all(|row| *row.state(side) != SideState::Gone)
 }
 
 /// Returns the path of the file that `action` deletes on `side`, if any.

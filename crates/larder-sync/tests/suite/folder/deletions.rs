@@ -64,6 +64,27 @@ fn held_back_deletions_do_not_block_other_changes() {
 }
 
 #[test]
+fn packing_a_git_repository_is_not_held_back_but_deleting_it_is() {
+    let (_, [mut one, mut other]) = devices(["readme", "code/.git/HEAD", "code/.git/config"]);
+    let objects: Vec<String> = (0..80).map(|n| format!("code/.git/objects/{n}")).collect();
+    objects.iter().for_each(|path| one.write(path, path));
+    one.sync();
+    other.sync();
+    one.settings.max_delete.percent = None;
+    other.settings.max_delete.percent = None;
+
+    objects[..50].iter().for_each(|path| one.remove(path));
+    assert_eq!([one.sync().deleted, other.sync().deleted], [50, 50]);
+
+    objects[50..].iter().for_each(|path| one.remove(path));
+    one.remove("code/.git/HEAD");
+    one.remove("code/.git/config");
+    other.write("code/.git/HEAD", "another branch");
+    other.sync();
+    assert_eq!(sync_holding_back_deletions(&one).len(), 1);
+}
+
+#[test]
 fn following_the_hint_sends_a_change_of_every_file() {
     let mut device = Device::new(&server());
     device.settings.max_delete.percent = None;
