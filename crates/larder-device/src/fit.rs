@@ -105,7 +105,8 @@ pub fn check(
         let evictable_bytes = (usage.cached_bytes + usage.unsent_bytes).saturating_sub(local_bytes);
         let room_bytes = (available_bytes + evictable_bytes).saturating_sub(pending_bytes);
         if missing_bytes > room_bytes {
-            let hint = "free up disk space, unpin other files, or choose a smaller folder";
+            let hint = "free up disk space, for example in the desktop's trash or a synced folder's \
+                        .larder-trash, unpin other files, or choose a smaller folder";
             return Err(no_room_error(path, missing_bytes, "disk", room_bytes).with_hint(hint));
         }
     }

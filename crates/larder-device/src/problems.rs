@@ -227,9 +227,9 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         problems.push(DeviceProblem::new(
             DeviceProblemCode::DiskFull,
             format!("{program} could not write, because this device's disk is full"),
-            "Free up space on the disk, empty the desktop's trash, or run `larder unpin PATH` while \
-             the server is reachable. \
-             Unsent changes also make room once they have been uploaded.",
+            "Free up space on the disk, for example in the desktop's trash or a synced folder's \
+             .larder-trash, or run `larder unpin PATH` while the server is reachable. Unsent \
+             changes also make room once they have been uploaded.",
         ));
     }
     if only.is_none() {
@@ -600,7 +600,8 @@ fn failed_fetch_problem(session: &RemoteSession, files: &[FailedFetch]) -> Devic
     let remedy = if !first.is_retried {
         "Try again with `larder fetch PATH`."
     } else if is_disk_full {
-        "The download continues once you free up disk space."
+        "The download continues once you free up disk space, for example in the desktop's trash or \
+         a synced folder's .larder-trash."
     } else {
         "Larder keeps trying."
     };
