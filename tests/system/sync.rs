@@ -543,3 +543,34 @@ fn following_the_hint_discards_a_held_change() {
     assert_eq!(device.sync(&["--send-held", "--start-over"])["sent"], 0);
     assert_eq!(device.read("a"), "intact");
 }
+
+#[test]
+fn git_sees_neither_the_marker_nor_the_trash() {
+    if let Some(reason) = missing_requirement(false, &["git"]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let folder = device.path("");
+    let git = |arguments: &[&str]| {
+        process::ok(
+            "git",
+            &[&["-C", text(&folder)], arguments].concat(),
+            TIMEOUT_SECS,
+        )
+        .stdout
+    };
+    git(&["init", "--quiet"]);
+    device.write("thesis", "draft");
+    device.write("secret", "secret");
+    device.sync(&[]);
+    server
+        .client()
+        .ok("DELETE", &format!("{DAV}/secret"), &[], b"");
+    assert_eq!(device.sync(&[])["deleted"], 1);
+
+    assert_eq!(git(&["status", "--porcelain"]), "?? thesis\n");
+    git(&["clean", "--force", "-d", "--exclude=thesis"]);
+    device.sync(&[]);
+}

@@ -74,8 +74,6 @@ struct WatchState {
     /// The folders that are watched. A folder that is renamed has to be watched again under its new
     /// path.
     watched: BTreeSet<PathBuf>,
-    /// A file whose content and attributes may change without being reported.
-    ignored_file: Option<PathBuf>,
     is_stopped: bool,
 }
 
@@ -149,11 +147,6 @@ impl FolderWatcher {
         false
     }
 
-    /// Stops reporting writes to `file`. Its creation and removal are still reported.
-    pub(crate) fn ignore_writes_to(&self, file: PathBuf) {
-        self.changes.state.lock().ignored_file = Some(file);
-    }
-
     /// Returns true if some folders could not be watched, usually because of a system limit.
     pub(crate) fn is_limited(&self) -> bool {
         *self.is_limited.lock()
@@ -200,10 +193,6 @@ impl FolderChanges {
                     EventKind::Modify(ModifyKind::Data(_) | ModifyKind::Metadata(_))
                         | EventKind::Access(_)
                 );
-                if keeps_names && event.paths == state.ignored_file.as_slice() {
-                    return;
-                }
-
                 let folders = event.paths.iter().filter_map(|path| path.parent());
                 state.folders.extend(folders.map(Path::to_path_buf));
                 if !keeps_names {

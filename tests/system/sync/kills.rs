@@ -108,12 +108,9 @@ fn contents(device: &Device) -> Contents {
             let path = entry.path();
             // Files that were being received may be incomplete.
             let is_partial = path.ends_with(".larder-trash/incoming");
-            if is_partial
-                || entry
-                    .file_name()
-                    .to_string_lossy()
-                    .starts_with(".larder-sync")
-            {
+            let is_own =
+                path.ends_with(".larder-sync") || path.ends_with(".larder-trash/.gitignore");
+            if is_partial || is_own {
                 continue;
             }
             if path.is_dir() {

@@ -124,8 +124,8 @@ fn watch_survives_a_disconnected_disk() {
     let running = LineProcess::start(device.command(&["--watch"]).stderr(log));
     running.line(TIMEOUT_SECS);
     let marker = device.path(".larder-sync");
-    let text = fs::read(&marker).expect("the file is read");
-    fs::remove_file(&marker).expect("the file is removed");
+    let elsewhere = device.env.path("marker");
+    fs::rename(&marker, &elsewhere).expect("the marker is removed");
     fs::remove_file(device.path("a")).expect("the file is removed");
     let is_noticed =
         || fs::read_to_string(&errors).is_ok_and(|text| text.contains("has lost its marker file"));
@@ -134,6 +134,6 @@ fn watch_survives_a_disconnected_disk() {
         "the run does not say why it stopped"
     );
     server.client().ok("GET", &format!("{DAV}/a"), &[], b"");
-    fs::write(&marker, text).expect("the file is written");
+    fs::rename(&elsewhere, &marker).expect("the marker is back");
     assert_sent(&device, &server, "b");
 }

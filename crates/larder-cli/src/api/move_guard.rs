@@ -6,7 +6,7 @@ use crate::target;
 use larder_core::{Error, Result};
 use larder_daemon::drive::mount_table;
 use larder_device::folders;
-use larder_sync::folder::MARKER_FILE;
+use larder_sync::folder::{MARKER_DIR, MARKER_FILE};
 use larder_system::paths;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
@@ -116,7 +116,9 @@ fn recognize_marker(entry: &DirEntry) -> Option<&'static str> {
     // folder.
     let is_journal =
         (name.starts_with(".sync_") || name.starts_with("._sync_")) && name.ends_with(".db");
-    if (name == MARKER_FILE || is_journal) && entry.file_type().ok()?.is_file() {
+    let is_file = entry.file_type().ok()?.is_file();
+    let is_marker = name == MARKER_DIR && (is_file || entry.path().join(MARKER_FILE).exists());
+    if is_marker || (is_journal && is_file) {
         return Some("a synced folder, whose deletions would reach the server");
     }
     let is_backup = name.starts_with("larder-backup-") && entry.metadata().ok()?.len() == 0;
@@ -132,6 +134,7 @@ mod tests {
         for (files, is_protected) in [
             (&["superblock", "segments/1"][..], true),
             (&[".larder-sync"], true),
+            (&[".larder-sync/marker"], true),
             (&[".sync_0a1b.db"], true),
             (&["larder-backup-0a1b"], true),
             (&["segments/intro.mkv", ".larder-sync/ids"], false),

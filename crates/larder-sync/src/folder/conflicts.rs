@@ -7,7 +7,7 @@
 use super::entry::is_known_id;
 use super::in_use::{Treatment, exists, has_writer, read_header};
 use super::journal::JournalRecord;
-use super::root::{LocalRoot, MARKER_FILE};
+use super::root::{LocalRoot, MARKER_DIR};
 use super::round::Round;
 use crate::conflict::{Keep, not_two_files_error, only_conflict};
 use larder_core::{ChunkId, Error, ErrorKind, Name, NodeId, Result, Timestamp};
@@ -259,7 +259,7 @@ pub fn folder_conflicts(data: &Path, folder: &Path) -> Vec<FolderConflict> {
 /// Deletes the unresolved records whose copy has been removed, unless `folder` is unavailable.
 pub(super) fn prune_records(data: &Path, folder: &Path) {
     // If the disk is not mounted, every file appears to be missing.
-    if !folder.join(MARKER_FILE).exists() {
+    if !folder.join(MARKER_DIR).exists() {
         return;
     }
 
@@ -624,7 +624,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let [data, folder, disk] = ["data", "notes", "disk"].map(|name| dir.path().join(name));
         std::fs::create_dir(&folder).expect("the folder is created");
-        for name in [MARKER_FILE, "a", "a (copy)"] {
+        for name in [MARKER_DIR, "a", "a (copy)"] {
             std::fs::write(folder.join(name), "").expect("the file is written");
         }
         let conflict = FolderConflict::new(b"a", b"a (copy)", Timestamp(1));

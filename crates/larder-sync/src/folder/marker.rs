@@ -4,11 +4,13 @@
 //! journal records anything about an item. A marker with an older generation than the journal's
 //! therefore comes from a backup, whose missing and outdated files are not the user's changes.
 
-use super::root::{LocalRoot, MARKER_FILE};
+use super::root::{LocalRoot, MARKER_DIR, MARKER_FILE};
 use larder_core::{Error, Result, Timestamp};
+use larder_policy::folder_sync::path::join;
 use larder_store::log::Disk;
 use rustix::fs::{Mode, OFlags, openat};
 use std::fs::File;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -31,7 +33,7 @@ impl Marker {
     /// generation counts as the oldest.
     pub(super) fn read(root: &LocalRoot) -> Result<Option<Self>> {
         let file = match open(root, OFlags::RDONLY) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if matches!(e.kind(), NotFound | NotADirectory) => return Ok(None),
             opened => opened.map_err(io_error)?,
         };
         let mut bytes = Vec::new();
@@ -58,7 +60,15 @@ impl Marker {
 
     /// Durably writes a new marker file. `data_dir` is the pair's data directory.
     pub(super) fn create(&self, root: &LocalRoot, data_dir: &Path) -> Result<()> {
-        Disk::new(root.absolute(b""), None).replace(MARKER_FILE, self.text().as_bytes())?;
+        let dir = root.absolute(MARKER_DIR.as_bytes());
+        if dir.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+            std::fs::remove_file(&dir).map_err(io_error)?;
+        }
+        root.make_folders(MARKER_DIR.as_bytes()).map_err(io_error)?;
+        root.sync_names([MARKER_DIR.into()].iter())
+            .map_err(io_error)?;
+
+        Disk::new(dir, None).replace(MARKER_FILE, self.text().as_bytes())?;
         record_birth(root, data_dir)
     }
 
@@ -103,10 +113,8 @@ pub(super) fn record_birth(root: &LocalRoot, data_dir: &Path) -> Result<()> {
 
 /// Returns the birth time of the marker file as text, which is empty if the file is missing.
 fn birth(root: &LocalRoot) -> String {
-    match root
-        .entry(MARKER_FILE.as_bytes())
-        .and_then(|entry| entry.stat())
-    {
+    let path = join(MARKER_DIR.as_bytes(), MARKER_FILE.as_bytes());
+    match root.entry(&path).and_then(|entry| entry.stat()) {
         Ok(stat) => stat.change_token.id.generation.to_string(),
         Err(_) => String::new(),
     }
@@ -114,9 +122,10 @@ fn birth(root: &LocalRoot) -> String {
 
 fn open(root: &LocalRoot, access: OFlags) -> io::Result<File> {
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    Ok(openat(root.top_folder()?, MARKER_FILE, flags, Mode::empty())?.into())
+    let dir = root.folder(MARKER_DIR.as_bytes())?;
+    Ok(openat(dir, MARKER_FILE, flags, Mode::empty())?.into())
 }
 
 fn io_error(e: io::Error) -> Error {
-    LocalRoot::io_error(MARKER_FILE.as_bytes(), e)
+    LocalRoot::io_error(MARKER_DIR.as_bytes(), e)
 }

@@ -71,7 +71,7 @@ pub use own_files::OwnFiles;
 pub use pair::{FolderDeps, FolderSettings};
 pub use preview::Preview;
 pub use remote::list_tree;
-pub use root::{MARKER_FILE, TRASH};
+pub use root::{MARKER_DIR, MARKER_FILE, TRASH};
 pub use run::FolderSync;
 pub use scanner::{ScanIntervals, ScanSchedule, Wakeup};
 pub use summary::SyncSummary;

@@ -5,7 +5,7 @@ use super::journal::{Journal, Pair};
 use super::location::{PairLocation, RemotePaths, path_on_server};
 use super::marker::Marker;
 use super::own_files::OwnFiles;
-use super::root::{LocalRoot, MARKER_FILE};
+use super::root::{LocalRoot, MARKER_DIR};
 use crate::local_transfers::LocalTransfers;
 use crate::shared_ids::SharedIds;
 use larder_core::{
@@ -322,7 +322,7 @@ pub(super) fn check_marker(journal: &Journal, root: &LocalRoot) -> Result<Marker
             "mount the disk; if the files are gone for good, sync to another path".to_owned()
         };
         let message =
-            format!("{local} has lost its marker file {MARKER_FILE}: is its disk mounted?");
+            format!("{local} has lost its marker file in {MARKER_DIR}: is its disk mounted?");
         return Err(Error::conflict(message).with_hint(hint));
     };
 

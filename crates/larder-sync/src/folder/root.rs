@@ -22,14 +22,19 @@ use rustix::io::Errno;
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The marker file at the root of a synced folder.
-pub const MARKER_FILE: &str = ".larder-sync";
+/// The folder with the marker file, at the root of a synced folder.
+pub const MARKER_DIR: &str = ".larder-sync";
+/// The name of the marker file in [`MARKER_DIR`].
+pub const MARKER_FILE: &str = "marker";
+/// The file that makes git ignore [`MARKER_DIR`] and [`TRASH`] from inside. Otherwise, `git add .`
+/// would commit deleted files, and `git restore .` would bring back an old marker.
+pub(super) const GITIGNORE: &str = ".gitignore";
 /// The folder for replaced and deleted items, at the root of a synced folder.
 pub const TRASH: &str = ".larder-trash";
 /// The trash subfolder for downloads in progress, which can be resumed.
@@ -129,7 +134,7 @@ impl LocalRoot {
     /// Returns true if this name is reserved for Larder and is never synced.
     pub(super) fn is_reserved(name: &[u8]) -> bool {
         let is_part = name.starts_with(b".") && name.ends_with(PART_SUFFIX.as_bytes());
-        name.starts_with(MARKER_FILE.as_bytes()) || name == TRASH.as_bytes() || is_part
+        name.starts_with(MARKER_DIR.as_bytes()) || name == TRASH.as_bytes() || is_part
     }
 
     /// Returns true if an item is on the same file system as the synced folder.
@@ -405,7 +410,7 @@ impl LocalRoot {
 
     /// Creates folders in the trash, accessible only to the owner, because a trashed file may come
     /// from a private folder.
-    fn make_folders(&self, path: &[u8]) -> io::Result<OwnedFd> {
+    pub(super) fn make_folders(&self, path: &[u8]) -> io::Result<OwnedFd> {
         if let Ok(folder) = self.folder(path) {
             return Ok(folder);
         }
@@ -419,12 +424,21 @@ impl LocalRoot {
                 folder,
                 name: name.to_vec(),
             };
-            match entry.make_folder(0o700) {
-                Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
-                _ => {}
-            }
+            let is_new = match entry.make_folder(0o700) {
+                Ok(()) => true,
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => false,
+                Err(e) => return Err(e),
+            };
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             folder = fs::openat(&entry.folder, name, flags, Mode::empty())?;
+
+            // A full disk must not keep files from being moved to the trash.
+            if is_new
+                && Self::is_reserved(name)
+                && let Err(error) = hide_from_git(&folder)
+            {
+                tracing::debug!(%error, "cannot hide a folder from git");
+            }
         }
         Ok(folder)
     }
@@ -520,7 +534,10 @@ impl LocalRoot {
         let mut runs = Vec::new();
         for name in names.iter().rev() {
             let path = self.absolute(&join(TRASH.as_bytes(), name));
-            if !path.ends_with(INCOMING_DIR) && !path.ends_with(PROBE_DIR) {
+            if ![INCOMING_DIR, PROBE_DIR, GITIGNORE]
+                .iter()
+                .any(|own| path.ends_with(own))
+            {
                 let bytes = tree_size(&path);
                 runs.push((path, bytes));
             }
@@ -619,6 +636,13 @@ pub(super) fn tree_size(folder: &Path) -> u64 {
         }
     }
     bytes
+}
+
+/// Writes a [`GITIGNORE`] file that covers all of `folder`. Source: gitignore(5).
+fn hide_from_git(folder: &OwnedFd) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let file = fs::openat(folder, GITIGNORE, flags, Mode::RUSR | Mode::WUSR)?;
+    std::fs::File::from(file).write_all(b"*\n")
 }
 
 #[cfg(test)]

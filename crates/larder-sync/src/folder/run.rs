@@ -15,7 +15,7 @@ use super::moved_out;
 use super::pair::{FolderDeps, FolderSettings, check_marker};
 use super::published;
 use super::remote::{RemoteState, RemoteTree};
-use super::root::{LocalRoot, MARKER_FILE};
+use super::root::LocalRoot;
 use super::round::Round;
 use super::scan::{Scan, SyncScanner};
 use super::shared_conflicts::update_server_conflicts;
@@ -121,12 +121,8 @@ impl FolderSync {
     /// Returns the watcher for the local folder, starting it if necessary. It reports changes in
     /// the folders that subsequent runs have scanned.
     pub fn watcher(&self) -> &FolderWatcher {
-        self.watcher.get_or_init(|| {
-            let watcher = FolderWatcher::start(&Arc::default());
-            // Otherwise, every run that attempts a change would trigger another run.
-            watcher.ignore_writes_to(self.deps.local.join(MARKER_FILE));
-            watcher
-        })
+        self.watcher
+            .get_or_init(|| FolderWatcher::start(&Arc::default()))
     }
 
     /// Lets runs return while large files are still being transferred, except for the first sync of

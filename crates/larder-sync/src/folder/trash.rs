@@ -9,7 +9,7 @@
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use super::entry::LocalEntry;
-use super::root::{INCOMING_DIR, LocalRoot, TRASH, tree_size};
+use super::root::{GITIGNORE, INCOMING_DIR, LocalRoot, TRASH, tree_size};
 use larder_core::{DAY_NS, Result, Timestamp};
 use larder_drive::Clock;
 use larder_policy::known_time::{KnownTime, max_jump_ns};
@@ -171,7 +171,7 @@ fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
         let path = trash.join(OsStr::from_bytes(&name));
         // An item not seen by an earlier cleanup counts as new, regardless of its timestamps.
         let age_ns = previous_ages.remove(&name).unwrap_or_default();
-        if path.ends_with(INCOMING_DIR) {
+        if path.ends_with(INCOMING_DIR) || path.ends_with(GITIGNORE) {
             continue;
         }
         if age_ns > RETENTION_NS {

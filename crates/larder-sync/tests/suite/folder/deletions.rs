@@ -27,7 +27,7 @@ fn possibly_unmounted_folder_deletes_nothing() {
     one.remove("a");
     one.remove("b");
     assert_eq!(sync_holding_back_deletions(&one).len(), 1);
-    one.remove(".larder-sync");
+    one.remove(".larder-sync/marker");
     assert!(is_rejected(one.try_sync()));
     other.sync();
     assert_eq!(other.snapshot().len(), 2);

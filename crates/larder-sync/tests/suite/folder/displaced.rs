@@ -115,11 +115,11 @@ fn saving_one_hard_link_is_not_a_rename() {
 fn copy_of_the_whole_folder_keeps_its_nodes() {
     let (server, [mut one, _]) = devices(["out/a"]);
     let id = node(&server, "out").id;
-    let marker = one.read(".larder-sync");
+    let marker = one.read(".larder-sync/marker");
     let new_disk = tempfile::tempdir().expect("the temporary folder is created");
     let _old_disk = std::mem::replace(&mut one.local, new_disk);
     one.write("out/a", "out/a");
-    one.write(".larder-sync", marker);
+    one.write(".larder-sync/marker", marker);
     one.sync_as_previewed();
     assert_eq!(node(&server, "out").id, id);
 }
@@ -129,10 +129,10 @@ fn copy_of_the_whole_folder_gives_no_node_to_an_unrelated_item() {
     let (server, [mut one, _]) = devices(["scan", "notes", "out/a", "in/b", "old/c"]);
     let [scan, notes, out, inbox] =
         ["scan", "notes", "out", "in"].map(|path| node(&server, path).id);
-    let marker = one.read(".larder-sync");
+    let marker = one.read(".larder-sync/marker");
     let new_disk = tempfile::tempdir().expect("the temporary folder is created");
     let _old_disk = std::mem::replace(&mut one.local, new_disk);
-    one.write(".larder-sync", marker);
+    one.write(".larder-sync/marker", marker);
     one.write("contract", "scan");
     one.write("scan", "private");
     one.write("notes", "edited");

@@ -103,7 +103,7 @@ fn equal_files_keep_their_attributes_on_the_first_run() {
 fn equal_files_keep_their_attributes_in_a_replaced_folder() {
     let (_server, devices) = devices([]);
     // Nothing has been synced yet, so the next run starts over.
-    devices[1].remove(".larder-sync");
+    devices[1].remove(".larder-sync/marker");
     assert_equal_files_keep_their_modes(&devices);
 }
 

@@ -299,3 +299,19 @@ fn starting_over_uploads_a_folder_that_the_server_no_longer_has() {
     }
     assert_eq!(["a", "b"].map(|path| other.read(path)), ["a", "b"]);
 }
+
+#[test]
+fn a_file_in_place_of_the_markers_folder_is_replaced_by_starting_over() {
+    let (_, [mut one, _]) = devices(["a"]);
+    std::fs::remove_dir_all(one.path(".larder-sync")).expect("the folder is removed");
+    one.write(".larder-sync", "the marker of an older build");
+
+    let error = one.try_sync().expect_err("the marker is missing");
+    assert!(
+        error
+            .hint()
+            .is_some_and(|hint| hint.contains("--start-over"))
+    );
+    one.settings.start_over = true;
+    assert!(!one.sync().needs_user());
+}
