@@ -364,6 +364,13 @@ impl Endpoint {
     /// Matches `path` against the endpoint's template. Returns the path parameters, still
     /// percent-encoded, or `None` if it does not match.
     pub(crate) fn params<'a>(&self, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
+        // Each request tries the whole table, and most endpoints differ before their first parameter.
+        let prefix = self.path.bytes().take_while(|byte| *byte != b'{');
+        let mut pairs = prefix.zip(path.bytes());
+        if pairs.any(|(expected, actual)| expected != actual) {
+            return None;
+        }
+
         let Some(template) = self.path.strip_suffix("/{path}") else {
             return match_template(self.path, path);
         };
