@@ -16,6 +16,11 @@ pub enum Role {
 }
 
 impl Role {
+    /// Returns true if this role grants everything that `other` does.
+    pub fn includes(self, other: Role) -> bool {
+        self == other || self == Role::Owner || other == Role::Viewer
+    }
+
     /// Returns the role's name in the protocol.
     pub fn name(self) -> &'static str {
         match self {

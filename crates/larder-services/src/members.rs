@@ -177,7 +177,8 @@ impl Members {
         // Read the account first. If the user joins a project concurrently, the account's version
         // changes, and this commit fails with a conflict.
         let account = self.records.user(&user)?;
-        let is_member = self.records.member(found.number, &user)?.is_some();
+        let existing = self.records.member(found.number, &user)?;
+        let is_member = existing.is_some();
         if precondition == Precondition::Absent && is_member {
             return Err(Error::exists(format!("{user} is already a member"))
                 .with_hint("to give them another role, run `larder project member change`")
@@ -193,6 +194,10 @@ impl Members {
         } = self.records.project(found.number)?;
         let mut changes = RecordChanges::default();
         let value = self.upsert(&mut changes, &mut project, &account, role, added_by(caller))?;
+        if existing.is_some_and(|existing| !role.includes(existing.record.role)) {
+            self.records
+                .end_used_invites(&mut changes, project.number, Some(role))?;
+        }
         changes.put(&project, Precondition::Version(version));
         changes.audit(member_event(&project, caller, "member-set", &user));
         Ok(Prepared {
@@ -204,6 +209,7 @@ impl Members {
 
     /// Removes a member from an active or deleted project, along with their locks, share links,
     /// uploads and tokens restricted to this project. Does nothing if the user is not a member.
+    /// Invitations that somebody has already used end too, unless members remove themselves.
     ///
     /// Members may remove themselves, but not with a token, because they cannot rejoin on their own
     /// afterward.
@@ -240,6 +246,10 @@ impl Members {
             } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             remove_member(&mut changes, &mut project, &existing)?;
+            if !is_self {
+                self.records
+                    .end_used_invites(&mut changes, found.number, None)?;
+            }
 
             // Remove the share links before committing the member's removal. In the opposite order,
             // a crash between the two steps would leave links that a later user with the same name
@@ -506,6 +516,21 @@ impl Members {
             }
         }
         outcome
+    }
+
+    /// Ends the used invitations to all projects of a disabled user, who could sign up with them.
+    pub(crate) fn end_used_invites(&self, user: &str) -> Result<()> {
+        for member in self.records.memberships(user)? {
+            retry(|| {
+                let project = self.records.project(member.record.project)?;
+                let mut changes = RecordChanges::default();
+                self.records
+                    .end_used_invites(&mut changes, project.record.number, None)?;
+                changes.put(&project.record, Precondition::Version(project.version));
+                self.records.commit(changes)
+            })?;
+        }
+        Ok(())
     }
 
     /// Removes the locks and favorites of a user who has left a project.

@@ -328,6 +328,8 @@ impl Services {
             let mut changes = RecordChanges::default();
             changes.require_unchanged(&account);
             remove_member(&mut changes, &mut project, &membership)?;
+            self.records
+                .end_used_invites(&mut changes, project.number, None)?;
             changes.put(&project, Precondition::Version(version));
             self.records.commit(changes)?;
             Ok(true)

@@ -390,6 +390,7 @@ impl Accounts {
 
         self.records.commit(changes)?;
         if change.disabled == Some(true) {
+            self.members.end_used_invites(&before.name)?;
             self.members.release_locks(&before.name)?;
         }
         if after.password_hash != before.password_hash {

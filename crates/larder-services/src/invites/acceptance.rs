@@ -114,7 +114,7 @@ impl Invites {
         let existing = self
             .records
             .member(project.number, &caller.user)?
-            .filter(|existing| role_includes(existing.record.role, role));
+            .filter(|existing| existing.record.role.includes(role));
         let member = if let Some(existing) = existing {
             // Rewrite the record, because the commit that added it may not be durable yet.
             changes.put(&existing.record, Precondition::Version(existing.version));
@@ -273,6 +273,7 @@ impl Invites {
         changes.put(
             &InviteRecord {
                 uses_left: invite.uses_left - 1,
+                is_used: true,
                 ..invite.clone()
             },
             Precondition::Version(*version),
@@ -287,11 +288,6 @@ impl Invites {
 /// Returns the user who created an invitation, or `None` for the operator.
 fn invited_by(invite: &InviteRecord) -> Option<&str> {
     (invite.creator != OPERATOR).then_some(invite.creator.as_str())
-}
-
-/// Returns true if the role `role` grants everything that the role `other` does.
-fn role_includes(role: Role, other: Role) -> bool {
-    role == other || role == Role::Owner || other == Role::Viewer
 }
 
 /// Returns the audit event for a user joining a project.

@@ -137,6 +137,7 @@ impl Invites {
             created_at: self.clock.now(),
             expires,
             uses_left: uses,
+            is_used: false,
             unknown_fields: UnknownFields::new(),
         };
 

@@ -2,7 +2,7 @@
 
 use super::{
     Account, ProjectRecord, REMOVAL_BATCH_SIZE, RecordChanges, Records, Stored, Token,
-    UnknownFields, Versioned,
+    UnknownFields, Versioned, project_range,
 };
 use larder_core::{ProjectNumber, Result, Role, Timestamp};
 use larder_store::catalog::{RecordRange, RecordTable};
@@ -34,6 +34,9 @@ pub struct InviteRecord {
     pub expires: Timestamp,
     /// How many users can still join with it.
     pub uses_left: u32,
+    /// True if somebody has joined with it, and therefore knows its secret.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_used: bool,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -87,6 +90,33 @@ impl Stored for InviteRecord {
 }
 
 impl Records {
+    /// Removes the invitations with which a member could get back what they are losing. `new_role`
+    /// is `None` if they lose all access. The same commit must write the project record, so that it
+    /// conflicts with a concurrent use.
+    ///
+    /// For example, Ben joined with the link in the family's chat, which has uses left. After his
+    /// removal, he could accept it again, or sign up with it under another name. The invitation
+    /// that only Grandma has received stays, because nobody has used it.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn end_used_invites(
+        &self,
+        changes: &mut RecordChanges,
+        project: ProjectNumber,
+        new_role: Option<Role>,
+    ) -> Result<()> {
+        let invites: Vec<Versioned<InviteRecord>> =
+            self.all(Some(InviteRecord::BY_PROJECT), &project_range(project))?;
+        for Versioned { record: invite, .. } in invites {
+            let is_reusable = invite.is_used && invite.uses_left > 0;
+            if is_reusable && new_role.is_none_or(|role| !role.includes(invite.role)) {
+                changes.remove_unchecked(InviteRecord::TABLE, invite.key);
+            }
+        }
+        Ok(())
+    }
+
     /// Removes all invitations made by a user.
     ///
     /// # Errors

@@ -547,3 +547,60 @@ fn a_new_password_ends_the_users_invitations() -> Result<()> {
     assert_eq!(open_invites(&services, &project), []);
     Ok(())
 }
+
+#[test]
+fn a_member_who_loses_access_cannot_return_with_a_used_invitation() {
+    type Revoke = fn(&Services, &Caller, &str) -> Result<()>;
+    let revocations: [(&str, Revoke); 4] = [
+        ("removed from the project", |services, ann, project| {
+            services.members().remove(ann, project, "ben")
+        }),
+        ("demoted", |services, ann, project| {
+            set_role(services, ann, project, "ben", Role::Viewer).map(drop)
+        }),
+        ("disabled", |services, _, _| {
+            let disable = UserChange {
+                disabled: Some(true),
+                ..UserChange::default()
+            };
+            let ben = services.records().user("ben")?;
+            services.accounts().change(&operator(), &ben, disable)?;
+            Ok(())
+        }),
+        ("removed from the server", |services, _, _| {
+            services.remove_user(&operator(), "ben").map(drop)
+        }),
+    ];
+
+    for (how, revoke) in revocations {
+        let (services, _) = services();
+        let [ann, ben] = users(&services, ["ann", "ben"]);
+        let project = add_project(&services, &ann, "work").id;
+        let for_everyone = invite(&services, &ann, &project, Role::Editor, 10);
+        let for_grandma = invite(&services, &ann, &project, Role::Editor, 1);
+        join(&services, &ben, &for_everyone).expect("the invitation is valid");
+
+        revoke(&services, &ann, &project).expect(how);
+
+        let under_another_name = sign_up(&services, "benny", &for_everyone);
+        assert_eq!(error_kind(under_another_name), ErrorKind::NotFound, "{how}");
+        sign_up(&services, "grandma", &for_grandma).expect(how);
+    }
+}
+
+#[test]
+fn a_used_invitation_survives_changes_that_it_cannot_undo() -> Result<()> {
+    let (services, _) = services();
+    let [ann, ben, cat] = users(&services, ["ann", "ben", "cat"]);
+    let project = add_project(&services, &ann, "work").id;
+    let secret = invite(&services, &ann, &project, Role::Editor, 10);
+    join(&services, &ben, &secret)?;
+    join(&services, &cat, &secret)?;
+
+    set_role(&services, &ann, &project, "ben", Role::Owner)?;
+    set_role(&services, &ann, &project, "ben", Role::Editor)?;
+    services.members().remove(&cat, &project, "cat")?;
+
+    assert_eq!(open_invites(&services, &project).len(), 1);
+    Ok(())
+}
