@@ -25,7 +25,10 @@ const test = householdTest.extend({
 const MAX_BODY_BYTES = 10e6;
 const forwarded = { "X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http" };
 
-/** Starts a proxy that strips `/drive` from URLs and serves nothing else. Set `port` before using it. */
+/**
+ * Starts a proxy that strips `/drive` from URLs and serves nothing else. Set `port` before using it. For each
+ * method in `lateMethods`, the next response for an upload is replaced by Cloudflare's timeout.
+ */
 async function startProxy() {
   const inner = (path) => path.match(/^\/drive(\/.*)/)?.[1];
   const proxy = createServer((asked, answer) => {
@@ -34,9 +37,17 @@ async function startProxy() {
     if (!inner(url)) return answer.writeHead(404).end();
     if (headers["content-length"] > MAX_BODY_BYTES) return answer.writeHead(413).end();
     const passed = request({ host: "127.0.0.1", port: proxy.port, method, headers, path: inner(url) });
-    passed.on("response", (said) => said.pipe(answer.writeHead(said.statusCode, said.headers)));
+    passed.on("response", (said) => {
+      if (url.includes("/api/tus") && proxy.lateMethods.delete(method)) {
+        said.resume();
+        answer.writeHead(524, { "Content-Type": "text/html" }).end("<h1>A timeout occurred</h1>");
+      } else {
+        said.pipe(answer.writeHead(said.statusCode, said.headers));
+      }
+    });
     asked.pipe(passed.on("error", () => answer.destroy()));
   });
+  proxy.lateMethods = new Set();
   proxy.on("upgrade", ({ url, headers }, socket) => {
     const lines = Object.entries({ ...headers, ...forwarded }).map(
       ([name, value]) => `${name}: ${value}\r\n`,
@@ -76,4 +87,20 @@ test("the app works at a subpath behind a proxy", async ({ server, reverseProxy,
   expect(await archive.failure()).toBeNull();
   await expect(page).toHaveURL(`${url}/p/Rowing%20club`);
   expectNoFaults(page);
+});
+
+test("an upload continues after a tunnel's timeout", async ({ server, reverseProxy, url, anna, openAs }) => {
+  reverseProxy.port = new URL(server.url).port;
+  const page = await openAs(anna, `${url}/p/Rowing%20club`);
+  await expect(page.getByText("Nothing here yet")).toBeVisible();
+  reverseProxy.lateMethods = new Set(["POST", "PATCH", "HEAD"]);
+
+  await uploadWithShortcut(page, {
+    name: "Film.bin",
+    mimeType: "text/plain",
+    buffer: Buffer.alloc(17 << 20),
+  });
+
+  await expect(link(page, "Film.bin")).toBeVisible();
+  expect([...reverseProxy.lateMethods]).toEqual([]);
 });

@@ -172,7 +172,7 @@ fn create_certificate(env: &TestEnv) {
 /// A server with a self-signed certificate, and Caddy as a tunnel with another certificate.
 struct TunneledServer {
     tunnel: Daemon,
-    _server: LineProcess,
+    server: LineProcess,
     env: TestEnv,
     port: u16,
     public_url: String,
@@ -181,10 +181,12 @@ struct TunneledServer {
 impl TunneledServer {
     /// Starts a server whose tunnel accepts requests of up to 10 MB.
     fn start(ip: &str) -> Option<Self> {
-        Self::with_size_limit(ip, "10MB")
+        Self::with_limits(ip, "10MB", "100s")
     }
 
-    fn with_size_limit(ip: &str, max_size: &str) -> Option<Self> {
+    /// Like Cloudflare, the tunnel answers 524 if the server has not responded after `timeout`, and
+    /// closes connections that stay silent for that long.
+    fn with_limits(ip: &str, max_size: &str, timeout: &str) -> Option<Self> {
         if let Some(reason) = missing_requirement(true, &["caddy", "openssl", "fusermount3"]) {
             skip(&reason);
             return None;
@@ -204,18 +206,29 @@ impl TunneledServer {
             "{{\nadmin off\nauto_https disable_redirects\n}}\n\
              localhost:{tunnel_port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem\n\
              request_body {{\nmax_size {max_size}\n}}\n\
+             log {{\noutput file access.log\n}}\n\
+             handle_errors {{\n@late expression {{err.status_code}} == 504\n\
+             respond @late \"A timeout occurred\" 524\n\
+             respond {{err.status_code}}\n}}\n\
              reverse_proxy https://127.0.0.1:{port} {{\n\
-             transport http {{\ntls_insecure_skip_verify\n}}\n}}\n}}\n"
+             transport http {{\ntls_insecure_skip_verify\n\
+             response_header_timeout {timeout}\nread_timeout {timeout}\n}}\n}}\n}}\n"
         );
         fs::write(env.path("proxy.conf"), config).expect("the file is written");
         let arguments = "run --adapter caddyfile --config proxy.conf";
         Some(Self {
             tunnel: Daemon::start(&env, "caddy", arguments, tunnel_port),
-            _server: server,
+            server,
             env,
             port,
             public_url,
         })
+    }
+
+    /// Returns how often the tunnel's log of finished requests contains `text`.
+    fn count_in_log(&self, text: &str) -> usize {
+        let log = fs::read_to_string(self.env.path("access.log")).unwrap_or_default();
+        log.matches(text).count()
     }
 
     /// Logs in a laptop for which the tunnel's certificate is that of a public authority.
@@ -358,12 +371,50 @@ fn every_client_that_uploads_in_parts_passes_a_tunnels_size_limit() {
 }
 
 #[test]
+fn transfers_continue_after_a_tunnels_timeout() {
+    let Some(server) = TunneledServer::with_limits("127.0.0.1", "10MB", "5s") else {
+        return;
+    };
+    let url = &server.public_url;
+    let laptop = server.log_in(url, &[]);
+    let mounted = laptop.mount_project(&format!("{url}/")).expect("it mounts");
+    let dav = format!("-f -u 'admin:{PASSWORD}' {url}/dav/home");
+    sh(&laptop, "head -c 25M /dev/urandom >film");
+    let film = laptop.path("film").display().to_string();
+
+    // The limit keeps the copy running until the server stops responding.
+    let limit = |rate| server.env.run(&["limit", "--up", rate], TIMEOUT_SECS).ok();
+    limit("1MiB/s");
+    let copying = process::start(&mut laptop.command(&["copy", &film, "home/", "--server", url]));
+    let is_copying = || server.count_in_log("/chunks") > 0;
+    assert!(eventually(is_copying));
+    process::freeze(server.server.id());
+    fs::write(laptop.project_root().join("letter"), "late").expect("the file is written");
+    assert!(eventually(|| server.count_in_log(r#""status":524"#) >= 2));
+    process::signal(server.server.id(), libc::SIGCONT);
+    limit("off");
+
+    copying.finish(TIMEOUT_SECS).ok();
+    push(&laptop);
+    curl(&server.env, &format!("{dav}/film | cmp - {film}"));
+    assert_eq!(curl(&server.env, &format!("{dav}/letter")), "late");
+    curl(&server.env, &format!("{dav}/news -T proxy.conf"));
+    let names = || sh(&laptop, &format!("ls {}", laptop.project_root().display()));
+    assert!(
+        eventually(|| names() == "film\nletter\nnews\n"),
+        "{}",
+        names()
+    );
+    mounted.stop();
+}
+
+#[test]
 #[ignore = "needs Debian 13's client; tests/run runs it"]
 fn nextclouds_client_passes_cloudflares_size_limit() {
     let Some(program) = setting("LARDER_TEST_NEXTCLOUDCMD") else {
         return skip("LARDER_TEST_NEXTCLOUDCMD names no program: run tests/run");
     };
-    let Some(server) = TunneledServer::with_size_limit("127.0.0.1", "100MB") else {
+    let Some(server) = TunneledServer::with_limits("127.0.0.1", "100MB", "100s") else {
         return;
     };
     let url = &server.public_url;

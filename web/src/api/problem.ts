@@ -54,7 +54,15 @@ export class Problem extends Error {
   }
 }
 
+/**
+ * Returns true if the server is unreachable, busy or restarting. Cloudflare reports that with statuses of its
+ * own, from 520 to 530, such as 524 for a request that got no response within its time limit.
+ */
+export function isUnavailable(status: number): boolean {
+  return [0, 502, 503, 504].includes(status) || (status >= 520 && status <= 530);
+}
+
 function codeForStatus(status: number): Code {
   if (status === 413) return "too-large";
-  return [0, 502, 503, 504].includes(status) ? "unavailable" : "internal";
+  return isUnavailable(status) ? "unavailable" : "internal";
 }

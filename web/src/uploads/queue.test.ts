@@ -257,7 +257,7 @@ describe("pausing", () => {
 });
 
 describe("retries", () => {
-  test.each([0, 423, 429, 500, 502, 503, 504])(
+  test.each([0, 423, 429, 500, 502, 503, 504, 524])(
     "status %i is retried with a backoff of up to 10 s",
     async (status) => {
       const { queue, add, fail, inFlight } = setUp();

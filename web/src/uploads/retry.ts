@@ -1,11 +1,12 @@
 // Retries requests that fail with a transient error, with exponential backoff.
 
 import { Problem, api } from "../api/client";
+import { isUnavailable } from "../api/problem";
 
 const MIN_DELAY_MS = 500;
 const MAX_DELAY_MS = 10_000;
-/** No connection, a locked file, rate limiting, and a server that is restarting. */
-const TRANSIENT_STATUSES = [0, 423, 429, 500, 502, 503, 504];
+/** A locked file, rate limiting, and an internal error. */
+const TRANSIENT_STATUSES = [423, 429, 500];
 
 /**
  * Runs `request` until it succeeds or fails permanently. A 401 or 403 is retried once, because the session
@@ -24,7 +25,7 @@ export function createRetry(ensureSession: () => Promise<unknown>): Retry {
         signal?.throwIfAborted();
         if (!(error instanceof Problem)) throw error;
         if ([401, 403].includes(error.status) && !wasDenied) wasDenied = true;
-        else if (!TRANSIENT_STATUSES.includes(error.status)) throw error;
+        else if (!isUnavailable(error.status) && !TRANSIENT_STATUSES.includes(error.status)) throw error;
       }
       await new Promise((resolve) => setTimeout(resolve, delay));
       await ensureSession().catch(() => {});

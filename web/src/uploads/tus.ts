@@ -3,6 +3,7 @@
 import type { DetailedError } from "tus-js-client";
 import { basePath, isGuest } from "../router";
 import { Problem, csrfHeaders } from "../api/client";
+import { isUnavailable } from "../api/problem";
 import { nameOf, parentOf } from "../files/paths";
 import { withRetry } from "./retry";
 
@@ -11,8 +12,6 @@ const LARGE_FILE_BYTES = 16 * 1024 * 1024;
 const PARALLEL_PARTS = 3;
 /** The size of a guest's requests, which must pass a proxy that limits bodies to 10 MB. */
 const GUEST_REQUEST_BYTES = 8 * 1024 * 1024;
-/** Rate limiting, and a server that is busy or restarting. */
-const BUSY_STATUSES = [429, 502, 503, 504];
 
 export interface Upload {
   project: string;
@@ -70,7 +69,8 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
         Object.entries(csrfHeaders()).forEach(([name, value]) => request.setHeader(name, value)),
       // The library would start the file over. An error thrown here is retried like a lost connection.
       onAfterResponse(request, response) {
-        if (request.getMethod() === "HEAD" && BUSY_STATUSES.includes(response.getStatus()))
+        const status = response.getStatus();
+        if (request.getMethod() === "HEAD" && (status === 429 || isUnavailable(status)))
           throw new Error("the server is busy");
       },
       onProgress,
