@@ -321,6 +321,14 @@ impl TestEnv {
             .unwrap_or_else(|reason| panic!("{reason}\n{}", self.log()))
     }
 
+    /// Starts a server that is restored from a backup, and opens it to its clients.
+    #[track_caller]
+    pub fn start_restored(&self) -> Server {
+        let server = self.start();
+        self.run(&["admin", "dismiss", "restored"], 60).ok();
+        server
+    }
+
     /// Starts a server and waits until it is ready.
     ///
     /// # Errors

@@ -235,7 +235,7 @@ fn copy_of_a_clusters_backup_on_a_disk_is_restored_like_any_other() {
     let replacement = TestEnv::new()
         .with_env_var("LARDER_BACKUP_KEY", "ab".repeat(32).leak())
         .with_args(&["--restore-from", &disk, "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     let letter = server.client().ok("GET", "/dav/home/letter", &[], b"");
     assert_eq!(letter.body, b"January");
     server
@@ -389,6 +389,39 @@ fn failover_keeps_an_upload_that_is_large_enough_to_bypass_the_database() {
     fail_over(&primary, libc::SIGKILL, &standby);
     assert!(second.client().ok("GET", "/dav/films/long", &[], b"").body == content);
     stop(standby);
+}
+
+#[test]
+fn a_bandwidth_limit_does_not_hold_up_writes() {
+    let Some(backends) = Backends::start() else {
+        return;
+    };
+    let machine = backends.machine();
+    let primary = machine.start_primary();
+    // At this rate, backing up a MiB would take 17 minutes.
+    machine
+        .env
+        .run(&["limit", "--down", "1KiB/s"], TIMEOUT_SECS)
+        .ok();
+
+    machine.put("film", &Random::seeded().bytes(320 << 20));
+    machine.put("letter", b"small");
+
+    // Writes stop when the database holds 1 GiB that the backup lacks, so the backup ignores the
+    // limit from a quarter of that.
+    let unsent_bytes = || {
+        let status = machine.env.run(&["status", "--json"], TIMEOUT_SECS);
+        let status: Value = serde_json::from_str(&status.stdout).expect("the status is JSON");
+        status["backup"]["unsent_bytes"]
+            .as_u64()
+            .expect("there is a backup")
+    };
+    assert!(
+        eventually(|| unsent_bytes() <= 256 << 20),
+        "{}",
+        unsent_bytes()
+    );
+    drop(primary);
 }
 
 #[test]

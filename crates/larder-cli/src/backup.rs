@@ -309,7 +309,6 @@ pub fn report_restore(
     is_salvaged: bool,
 ) -> Result<()> {
     eprintln!("Restored the drive as of {}", with_age(restored.as_of));
-    eprintln!("If you have removed users, members, devices or links since then, remove them again");
     if restored.is_index_lost {
         eprintln!("Rebuilding the index, because the backup has lost a part of it");
     }

@@ -182,7 +182,10 @@ impl HttpServer {
             notifier,
             command_prefix.to_owned(),
         ));
-        let guard = Arc::new(guard(http, address, tls.is_some()));
+        let guard = Arc::new(RequestGuard {
+            is_closed: metrics.opened.restore_hold.flag(),
+            ..guard(http, address, tls.is_some())
+        });
         let api = Api::new(
             services.clone(),
             ApiSettings {

@@ -46,6 +46,8 @@ pub struct Ready {
     pub data: PathBuf,
     /// The drive's backup, if it has one.
     pub backup: Option<DriveBackup>,
+    /// True if the server rejects its clients, because it has been restored.
+    pub is_closed: bool,
     /// The prefix for commands that target this drive, such as `larder --data DIR`.
     pub command_prefix: String,
 }
@@ -188,6 +190,19 @@ impl Ready {
             )];
         }
 
+        if self.is_closed {
+            let prefix = &self.command_prefix;
+            return vec![
+                "Closed   to all clients, because the backup may give access to people who have \
+                 lost it since"
+                    .to_owned(),
+                "Next     repeat later password changes, and removals of users, members, devices \
+                 and links"
+                    .to_owned(),
+                format!("         then open the server with `{prefix} admin dismiss restored`"),
+            ];
+        }
+
         let verb = if self.projects.is_some() {
             "open the folders in"
         } else if self.is_read_only {
@@ -312,6 +327,7 @@ impl Ready {
             "data": display(&self.data),
             "backup": self.backup.as_ref().map(|backup| &backup.record.url),
             "backup_key": self.new_key(),
+            "is_closed": self.is_closed,
             "view_of": self.backup.as_ref().and_then(|backup| Some(&backup.record.view.as_ref()?.as_of)),
         })
     }

@@ -219,6 +219,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
 
             ready.generated_login = http_server.generated_login.take();
             ready.url = Some(http_server.address.dav_url());
+            ready.is_closed = opened.restore_hold.is_closed();
             ready.is_local_only = http.listen.ip().is_loopback();
             ready.public_url = http.public_url.as_ref().map(ToString::to_string);
             let metrics = http_server.metrics.clone();

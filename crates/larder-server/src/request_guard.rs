@@ -17,6 +17,7 @@ use larder_core::ErrorKind;
 use larder_system::base_path::BasePath;
 use larder_system::public_url::{PublicUrl, origin_matches_host};
 use std::net::{IpAddr, SocketAddrV4};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The read-only methods.
@@ -59,9 +60,21 @@ pub struct RequestGuard {
     pub sends_hsts: bool,
     /// True once the warning about an untrusted proxy has been logged.
     pub has_warned: AtomicBool,
+    /// True while a restored server waits for its operator to check who has access.
+    pub is_closed: Arc<AtomicBool>,
 }
 
 impl RequestGuard {
+    /// Rejects every request while the server is closed.
+    pub(crate) fn check_open(&self) -> Result<(), GuardError> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            let reason = "the server was restored from a backup, and its admin has yet to open it \
+                          with `larder admin dismiss restored`";
+            return Err((StatusCode::SERVICE_UNAVAILABLE, reason));
+        }
+        Ok(())
+    }
+
     /// Returns the address that a connection is counted under, or `None` for a trusted proxy, which
     /// carries many clients.
     pub(crate) fn counted_address(&self, peer: IpAddr) -> Option<IpAddr> {
@@ -285,13 +298,11 @@ pub(crate) fn rejection_response(error: GuardError, is_api: bool) -> Response {
     if !is_api {
         return (status, format!("{reason}\n")).into_response();
     }
-    // Report a misdirected request as a transient error, so that a device keeps its changes and
-    // retries. The request itself is fine; only its route to the server is wrong.
-    let is_misdirected = status == StatusCode::MISDIRECTED_REQUEST;
-    let kind = if is_misdirected {
-        ErrorKind::Unavailable
-    } else {
-        ErrorKind::Denied
+    // Report these as transient errors, so that a device keeps its changes and retries. The request
+    // itself is fine; only its route to the server or its timing is wrong.
+    let kind = match status {
+        StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
+        _ => ErrorKind::Denied,
     };
     larder_api_common::problem(status, kind, reason).map(Body::new)
 }

@@ -121,7 +121,8 @@ impl HttpService {
             user = tracing::field::Empty,
         );
 
-        let guard_result = request_guard::check(&request, client.proxy_count, &self.guard.hosts);
+        let guard_result = request_guard::check(&request, client.proxy_count, &self.guard.hosts)
+            .and_then(|()| self.guard.check_open());
         let mut response = match guard_result {
             Ok(()) => {
                 // Pinned in place, because the future is about 3 KB and `instrument` and `await`

@@ -53,7 +53,7 @@ fn backup_catches_up_when_its_disk_returns() {
     backup(&home, "drill");
     server.kill();
     let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     assert_eq!(get(&mut server.client(), "first"), b"with the disk");
     assert_eq!(get(&mut server.client(), "second"), b"without the disk");
 }
@@ -343,7 +343,7 @@ fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
     assert_eq!(restored(&first, "letter"), b"January");
     assert_eq!(restored(&offsite, "letter"), b"February");
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    assert!(get(&mut replacement.start().client(), "photo") == photo);
+    assert!(get(&mut replacement.start_restored().client(), "photo") == photo);
 }
 
 #[test]
@@ -401,7 +401,7 @@ fn copy_is_overdue_after_35_days_even_on_a_restored_server_or_after_a_restart() 
     server.stop();
 
     let (clock, next) = env_with_key(&["--restore-from", text(&disk), "--take-over"]).with_clock();
-    let server = next.start();
+    let server = next.start_restored();
     let is_late_on_day = |day: i64| {
         clock.set(day * DAY_S);
         next.run(&["status"], TIMEOUT_SECS)
@@ -484,7 +484,7 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
     server.kill();
 
     let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     assert!(eventually(
         || backup_status(&replacement)["is_fetching"] == false
     ));

@@ -128,7 +128,7 @@ fn backup_continues_on_a_clone_of_a_failing_disk() {
     server.kill();
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     for (name, content) in &files {
         assert!(get(&mut server.client(), name) == *content, "{name}");
     }
@@ -159,7 +159,10 @@ fn restart_in_the_same_bucket_leaves_only_the_new_backup() {
     server.kill();
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    assert_eq!(get(&mut replacement.start().client(), "letter"), b"kept");
+    assert_eq!(
+        get(&mut replacement.start_restored().client(), "letter"),
+        b"kept"
+    );
 }
 
 #[test]
@@ -207,7 +210,10 @@ fn forced_restart_gives_up_the_changes_that_only_the_backup_has() {
     server.kill();
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    assert_eq!(get(&mut replacement.start().client(), "letter"), b"before");
+    assert_eq!(
+        get(&mut replacement.start_restored().client(), "letter"),
+        b"before"
+    );
 }
 
 #[test]
@@ -246,7 +252,7 @@ fn drive_moves_on_from_a_lost_bucket() {
     server.kill();
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     assert!(get(&mut server.client(), "film") == film);
     assert_eq!(get(&mut server.client(), "letter"), b"on the disk");
 }
@@ -301,7 +307,7 @@ fn versioned_bucket_survives_the_deletion_of_every_object() {
     ]);
     let replacement = backup_env(&["--restore-from", &bucket.url("rescued"), "--take-over"]);
     assert_eq!(
-        get(&mut replacement.start().client(), "letter"),
+        get(&mut replacement.start_restored().client(), "letter"),
         b"before the attack"
     );
 }
@@ -341,7 +347,7 @@ fn rolled_back_data_directory_leaves_the_backup_intact() {
     assert_eq!(objects.names(""), names);
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
     assert_eq!(
-        get(&mut replacement.start().client(), "letter"),
+        get(&mut replacement.start_restored().client(), "letter"),
         b"after the snapshot"
     );
 }
@@ -363,7 +369,7 @@ fn key_in_the_data_directory_restores_the_drive() {
         text(&key),
     ]);
     assert_eq!(
-        get(&mut replacement.start().client(), "letter"),
+        get(&mut replacement.start_restored().client(), "letter"),
         b"under a generated key"
     );
 }

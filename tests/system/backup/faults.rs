@@ -179,7 +179,7 @@ fn backup_key_is_shown_once_and_restores_the_drive() {
         .stdout
         .contains("\"running\":false")));
     assert_eq!(
-        get(&mut replacement.start().client(), "letter"),
+        get(&mut replacement.start_restored().client(), "letter"),
         b"older than the copy"
     );
 }
@@ -222,7 +222,7 @@ pub(super) fn server_works_while_the_bucket_is_unreachable() {
     );
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     assert_eq!(get(&mut server.client(), "first"), b"while it hangs");
     assert_eq!(get(&mut server.client(), "second"), b"while it is away");
     server.stop();
@@ -391,7 +391,7 @@ fn salvage_film(mut random: Random) -> String {
         "{rejected}"
     );
     let replacement = backup_env(&["--restore-from", &url, "--take-over", "--salvage"]);
-    let server = replacement.start();
+    let server = replacement.start_restored();
     assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
     let log = replacement.log();
     assert!(log.contains("Restored the drive as of"), "{log}");

@@ -45,7 +45,7 @@ pub(super) fn restore_keeps_users_links_and_devices() {
     world.server.take().expect("the server is running").kill();
     device.write("meanwhile", b"without a server");
     world.server_env = backup_env(&["--restore-from", &url, "--take-over"]);
-    world.server = Some(world.server_env.start());
+    world.server = Some(world.server_env.start_restored());
     world.reconnect();
 
     let address = world.server().address();
@@ -68,6 +68,65 @@ pub(super) fn restore_keeps_users_links_and_devices() {
     // Restarting with `--restore-from` is harmless, so the flag can stay in a service file.
     world.crash_and_restart_server();
     assert_eq!(world.get("meanwhile"), b"without a server");
+    world.shut_down(vec![device]);
+}
+
+#[test]
+fn a_user_who_was_removed_after_the_backup_gets_no_newer_files() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let (bucket, _) = bucket_in_memory();
+    let url = bucket.url("home");
+    let mut world = World::start_in(backup_env(&["--backup", &url, "--backup-interval", "1d"]));
+    let add = ["user", "add", "ben", "--password-stdin"];
+    process::start(&mut world.server_env.command(&add))
+        .feed(b"the words of ben")
+        .finish(TIMEOUT_SECS)
+        .ok();
+    put(&mut world.server().client(), "film", b"old");
+    let (_, link) = share(&world.server_env, &["home/film"]);
+    let device = world.device();
+    backup(&world.server_env, "run");
+
+    let remove_ben = ["user", "remove", "ben"];
+    world.server_env.run(&remove_ben, TIMEOUT_SECS).ok();
+    device.write("diary", b"not for Ben");
+    device.push();
+    world.disconnect();
+    world.server.take().expect("the server is running").kill();
+    device.write("unsent", b"not for Ben either");
+    world.server_env = backup_env(&["--restore-from", &url, "--take-over"]);
+    world.server = Some(world.server_env.start());
+    world.reconnect();
+
+    // The server stays closed across a restart.
+    world.crash_and_restart_server();
+    let address = world.server().address();
+    let status_for_ben = || {
+        let mut ben = Client::new(address, "ben", "the words of ben");
+        let response = ben.send("GET", "/dav/home/film", &[], b"");
+        response.expect("the server responds").status
+    };
+    assert_eq!(status_for_ben(), 503);
+    let by_link = Client::anonymous(address).send("GET", &format!("{link}/film"), &[], b"");
+    assert_eq!(by_link.expect("the server responds").status, 503);
+    let status = world.server_env.run(&["status"], TIMEOUT_SECS);
+    assert!(status.stdout.contains("admin dismiss restored"), "{status}");
+
+    world.server_env.run(&remove_ben, TIMEOUT_SECS).ok();
+    let dismiss = ["admin", "dismiss", "restored"];
+    world.server_env.run(&dismiss, TIMEOUT_SECS).ok();
+    assert_eq!(status_for_ben(), 401);
+    device.push();
+    assert_eq!(world.get("unsent"), b"not for Ben either");
+    assert!(eventually(|| device
+        .names()
+        .iter()
+        .any(|name| name.starts_with("Recovered from"))));
+
+    world.crash_and_restart_server();
+    assert_eq!(world.get("film"), b"old");
     world.shut_down(vec![device]);
 }
 
@@ -100,7 +159,7 @@ fn a_restored_server_has_the_same_certificate() {
 
     let second =
         backup_env(&["--restore-from", &url, "--take-over", "--tls-self-signed"]).on_port(port);
-    let server = second.start();
+    let server = second.start_restored();
     assert_eq!(
         second.json(&["status"], TIMEOUT_SECS)["fingerprint"],
         fingerprint
@@ -185,10 +244,17 @@ pub(super) fn point_in_time_view_does_not_modify_the_backup() {
         "--json",
     ]);
     let independent = LineProcess::start(&mut start);
-    independent.line(TIMEOUT_SECS);
+    assert!(
+        independent
+            .line(TIMEOUT_SECS)
+            .contains(r#""is_closed":true"#)
+    );
     assert_eq!(backup(&past_env, "run")["role"], "primary");
     let restored = backup_env(&["--restore-from", &new_url, "--take-over"]);
-    assert_eq!(get(&mut restored.start().client(), "letter"), b"first");
+    assert_eq!(
+        get(&mut restored.start_restored().client(), "letter"),
+        b"first"
+    );
 }
 
 #[test]
@@ -200,7 +266,7 @@ pub(super) fn replaced_primary_stops_backing_up_and_warns() {
     put(&mut old.client(), "both", b"sent");
     backup(&former_env, "run");
     let next_env = backup_env(&["--restore-from", &url, "--take-over"]);
-    let new = next_env.start();
+    let new = next_env.start_restored();
     put(&mut new.client(), "new", b"of the next one");
     put(&mut old.client(), "old", b"only here");
     assert!(
@@ -222,7 +288,7 @@ pub(super) fn replaced_primary_stops_backing_up_and_warns() {
     old.stop();
 
     let third = backup_env(&["--restore-from", &url, "--take-over"]);
-    let last = third.start();
+    let last = third.start_restored();
     assert_eq!(get(&mut last.client(), "new"), b"of the next one");
     let response = last
         .client()
@@ -256,7 +322,7 @@ fn real_server_reclaims_its_backup_after_a_trial_restore() {
     home.run(&["backup", "status"], TIMEOUT_SECS).ok();
     server.kill();
     assert_eq!(
-        get(&mut restore().start().client(), "letter"),
+        get(&mut restore().start_restored().client(), "letter"),
         b"after the trial"
     );
 }

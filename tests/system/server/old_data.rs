@@ -249,7 +249,7 @@ fn backups_from_earlier_versions_are_restored_and_continued() {
             &key,
             "--take-over",
         ]);
-        let server = env.start();
+        let server = env.start_restored();
         assert_same(&env.path("expected"), &env.project_root());
         let late = server.client().ok("GET", "/dav/photos/late.txt", &[], b"");
         assert_eq!(late.text(), "after the first backup\n");

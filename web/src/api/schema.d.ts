@@ -5487,7 +5487,7 @@ export interface components {
             /** @description True if the problem stays on the list until an admin dismisses it. */
             can_dismiss: boolean;
             /** @enum {string} */
-            code: "replaced" | "restore_point_view" | "missing_segments" | "index_gaps" | "damaged_files" | "backup_damaged" | "drill_failed" | "disk_errors" | "incomplete_scrub" | "check_failed" | "not_stored" | "backup_low_space" | "backup_late" | "copy_late" | "no_standby" | "low_space" | "folder_missing" | "not_mounted" | "certificate_expiring" | "low_open_file_limit" | "notify_failing" | "no_backup";
+            code: "replaced" | "restored" | "restore_point_view" | "missing_segments" | "index_gaps" | "damaged_files" | "backup_damaged" | "drill_failed" | "disk_errors" | "incomplete_scrub" | "check_failed" | "not_stored" | "backup_low_space" | "backup_late" | "copy_late" | "no_standby" | "low_space" | "folder_missing" | "not_mounted" | "certificate_expiring" | "low_open_file_limit" | "notify_failing" | "no_backup";
             /** @description The disk, folder, amount or error concerned, if any. It never names a user's file. */
             detail?: string | null;
             /** @description What to do, in English. Commands are enclosed in backticks. */

@@ -498,6 +498,10 @@ export const features: FeatureTexts = {
         "Ein anderer Server führt dieses Laufwerk weiter",
         "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server. War der andere nur ein Test, führe hier `larder backup reclaim` aus. Seine Änderungen sind danach nicht mehr im Backup.",
       ],
+      restored: [
+        "Der Server ist nach einer Wiederherstellung geschlossen",
+        "Hast du seit dem Backup Benutzer, Mitglieder, Geräte oder Links entfernt oder Passwörter geändert, wiederhole das. Führe dann `larder admin dismiss restored` auf dem Server aus.",
+      ],
       restore_point_view: [
         "Dieser Server zeigt das Laufwerk, wie es früher war",
         "Änderungen hier gehen verloren. Lade herunter, was du brauchst, und beende diesen Server.",

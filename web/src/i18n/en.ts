@@ -499,6 +499,10 @@ export const features = {
         "Another server has taken over this drive",
         "Changes made here are not backed up. Save the files you need, then stop this server. If the other server was only a test, run `larder backup reclaim` here, which drops that server’s changes from the backup.",
       ],
+      restored: [
+        "The server is closed to its clients after a restore",
+        "If you have removed users, members, devices or links since the backup, or changed passwords, do that again. Then run `larder admin dismiss restored` on the server.",
+      ],
       restore_point_view: [
         "This server shows an earlier state of the drive",
         "Changes made here are not backed up. Download what you need, then stop this server.",

@@ -11,6 +11,7 @@ use crate::config::backup_record::{
     read_saved_key,
 };
 use crate::drive::open_drive::{log_deps, prepare_directory};
+use crate::drive::restore_hold::RestoreHold;
 use crate::startup;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
@@ -79,7 +80,8 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
 /// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is
 /// given. Does nothing and returns `None` if the directory has already been restored in the same
 /// way. Calls `prompt_for_key` if the settings do not include the key, and `confirm` with a
-/// question before it takes the backup away from another server.
+/// question before it takes the backup away from another server. The restored server rejects its
+/// clients until the problem `restored` is dismissed.
 ///
 /// # Errors
 /// - `Invalid` if that is not confirmed, or if the backup belongs to a cluster.
@@ -169,6 +171,7 @@ pub fn restore(
         _ => error.context(&record.url),
     })?;
 
+    RestoreHold::create(data, restored.as_of)?;
     record.view = at.map(|at| PointInTimeView {
         asked: at.to_owned(),
         as_of: time::rfc3339(restored.as_of),

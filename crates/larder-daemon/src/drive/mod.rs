@@ -7,6 +7,7 @@
 //! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
 //! - `health_record` and `damaged_files` remember what the server's list of problems is made from.
+//! - `restore_hold` keeps a restored server closed until its operator opens it.
 //! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that
 //!   server's state.
 
@@ -22,5 +23,6 @@ pub mod mounts;
 mod mover;
 pub mod open_drive;
 pub mod projects;
+pub(crate) mod restore_hold;
 pub mod shown_folders;
 pub mod startup_mount;

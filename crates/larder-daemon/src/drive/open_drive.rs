@@ -14,6 +14,7 @@ use crate::drive::fill_level::FillLevel;
 use crate::drive::health_record::HealthRecord;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
+use crate::drive::restore_hold::RestoreHold;
 use crate::drive::shown_folders::ShownFolders;
 use crate::drive::startup_mount::StartupMount;
 use crate::space::SpaceMeter;
@@ -60,6 +61,8 @@ pub struct OpenDrive {
     pub(crate) shown_folders: ShownFolders,
     /// The mount that a server was started with.
     pub(crate) startup_mount: StartupMount,
+    /// Keeps a restored server closed to its clients.
+    pub(crate) restore_hold: RestoreHold,
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
     /// The mirrored projects. `None` on a server.
@@ -207,10 +210,16 @@ impl OpenDrive {
             )),
         };
 
+        let is_view = settings
+            .backup
+            .as_ref()
+            .is_some_and(|backup| backup.record.view.is_some());
+
         Ok(Self {
             drive,
             store,
             maintenance,
+            restore_hold: RestoreHold::open(&settings.data, is_view),
             backup: Mutex::new(settings.backup.clone().map(Arc::new)),
             settings,
             services: Mutex::default(),

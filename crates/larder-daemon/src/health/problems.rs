@@ -88,6 +88,7 @@ pub(super) fn server_problems(
 
 /// Takes a problem off the list. Disk errors return with the next error, a late copy with the next
 /// copy that fails or gets old, and the lack of a backup if a backup is started and then stopped.
+/// Dismissing a restore opens the server to its clients.
 ///
 /// # Errors
 /// `Invalid` for a problem that cannot be dismissed, `Unsupported` for a mirror, and disk errors.
@@ -97,15 +98,18 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
         return Err(error.with_hint("follow the next step that `larder status` shows"));
     }
 
-    if code == ProblemCode::CopyLate {
-        copy::forget_overdue(opened)?;
+    match code {
+        ProblemCode::Restored => opened.restore_hold.release()?,
+        ProblemCode::CopyLate => copy::forget_overdue(opened)?,
+        _ => {}
     }
     opened.health_record()?.try_update(|state| {
         state.since.remove(&code);
         match code {
             ProblemCode::DiskErrors => state.disk_errors = None,
             ProblemCode::CopyLate => state.failed_copies = CopyFailures::default(),
-            _ => state.is_no_backup_dismissed = true,
+            ProblemCode::NoBackup => state.is_no_backup_dismissed = true,
+            _ => {}
         }
     })
 }
@@ -140,6 +144,7 @@ impl Checks<'_> {
         let backup = self.backup.as_ref();
         Ok(match code {
             ProblemCode::Replaced => backup.and_then(replaced),
+            ProblemCode::Restored => self.restored(),
             ProblemCode::RestorePointView => backup.and_then(restore_point_view),
             ProblemCode::MissingSegments => self.missing_segments(),
             ProblemCode::IndexGaps => self.index_gaps(),
@@ -161,6 +166,22 @@ impl Checks<'_> {
             ProblemCode::NotifyFailing => self.notifier.and_then(notify_failing),
             ProblemCode::NoBackup => self.no_backup(),
             ProblemCode::CheckFailed | ProblemCode::Unknown => None,
+        })
+    }
+
+    fn restored(&self) -> Option<Finding> {
+        let hold = &self.opened.restore_hold;
+        if !hold.is_closed() {
+            return None;
+        }
+        Some(Finding {
+            summary: "the server is closed to its clients after a restore",
+            detail: hold
+                .restored_as_of()
+                .map(|as_of| format!("access is as it was at {as_of}")),
+            next_step: "If you have removed users, members, devices or links since then, or \
+                        changed passwords, do that again. Then run `larder admin dismiss \
+                        restored`.",
         })
     }
 

@@ -48,6 +48,8 @@ pub enum ProblemCode {
     /// Another server was restored from this drive's backup and has taken it over, so changes made
     /// here are not backed up.
     Replaced,
+    /// The server was restored from a backup, and rejects its clients until this is dismissed.
+    Restored,
     /// The server shows a restore point, and changes made here are not backed up.
     RestorePointView,
     /// Segments of the log are missing.
@@ -97,8 +99,9 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All codes that this release reports, most urgent first.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Replaced,
+        Self::Restored,
         Self::RestorePointView,
         Self::MissingSegments,
         Self::IndexGaps,
@@ -135,6 +138,7 @@ impl ProblemCode {
     pub fn name(self) -> &'static str {
         match self {
             Self::Replaced => "replaced",
+            Self::Restored => "restored",
             Self::RestorePointView => "restore_point_view",
             Self::MissingSegments => "missing_segments",
             Self::IndexGaps => "index_gaps",
@@ -184,7 +188,10 @@ impl ProblemCode {
 
     /// Returns true if an admin can dismiss the problem. All others end when their cause does.
     pub fn can_dismiss(self) -> bool {
-        matches!(self, Self::DiskErrors | Self::CopyLate | Self::NoBackup)
+        matches!(
+            self,
+            Self::Restored | Self::DiskErrors | Self::CopyLate | Self::NoBackup
+        )
     }
 }
 

@@ -105,7 +105,11 @@ fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
     for round in 0..env.options.rounds {
         env.options.prepare_machine()?;
         let started = Instant::now();
-        let server = env.start(&format!("new-{round}"), &flags)?;
+        let name = format!("new-{round}");
+        let server = env.start(&name, &flags)?;
+        // Older builds open by themselves, and reject this command. If a newer one stays closed, the
+        // read fails.
+        let _ = env.run(&name, "admin dismiss restored");
         Connection::connect(&server)?.get("/f0/file-0", &mut |_| Ok(()))?;
         table.record("restore", "larder", started.elapsed().as_secs_f64());
         let last = files - 1;

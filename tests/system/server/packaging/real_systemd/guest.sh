@@ -155,6 +155,7 @@ restore() {
     refused "take-over" larder up --service --data /mnt/data/larder
     echo 'take-over = true' >>/etc/larder/larder.toml
     larder up --service --data /mnt/data/larder
+    larder admin dismiss restored
     dav home/unplugged | cmp - /root/file
     sed -i '/^restore-from/d; /^take-over/d' /etc/larder/larder.toml
     systemctl restart larder

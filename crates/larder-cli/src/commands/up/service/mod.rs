@@ -17,6 +17,8 @@ use larder_core::{Error, Result};
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
 use larder_daemon::config::options::ServerOptions;
 use larder_daemon::control::client;
+use larder_daemon::control::status::StatusResponse;
+use larder_rest_api::ProblemCode;
 use larder_system::actor::home_directory;
 use larder_system::paths::{SERVICE_DATA, check_service_disk, contains_drive};
 use placement::Placement;
@@ -102,7 +104,9 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     service.control(&["enable", "--now"])?;
 
     let data = placement.to.display().to_string();
-    let url = service_url(context).unwrap_or_else(|| "127.0.0.1:4918".to_owned());
+    let status = service_status(context).unwrap_or_default();
+    // This URL stays the same when the network changes.
+    let url = status.local_url.as_deref().unwrap_or("127.0.0.1:4918");
     let mut lines = Vec::new();
     if is_new {
         lines.push(format!("The service now runs a new drive in {data}."));
@@ -120,6 +124,12 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         ));
         lines.push("         Without it, nobody can restore the backup.".to_owned());
     }
+    for problem in status.problems.iter().flatten() {
+        if problem.code == ProblemCode::Restored {
+            lines.push(format!("Problem  {}", problem.sentence()));
+            lines.push(format!("         {}", problem.next_step));
+        }
+    }
     lines.push(format!(
         "Next     run `larder mount {url}` to see your files in ~/Larder"
     ));
@@ -135,11 +145,10 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     Ok(())
 }
 
-/// Returns the running service's URL for this machine, which stays the same when the network
-/// changes.
-fn service_url(context: &CliContext) -> Option<String> {
+/// Returns the status of the running service.
+fn service_status(context: &CliContext) -> Option<StatusResponse> {
     let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
-    client::status(&store).ok()??.local_url
+    client::status(&store).ok()?
 }
 
 /// Returns the data directory of the user who runs sudo. Returns the service's directory instead if

@@ -1,0 +1,92 @@
+//! Keeps a restored server closed to its clients until the operator has checked who has access.
+//!
+//! A backup has the users, members, devices, links and passwords of its time. For example, Ben is
+//! removed on Tuesday, and Monday's copy is restored on Friday. The mounts would then upload the
+//! week's files to a project that Ben can read again. Only the operator knows about the removal.
+//!
+//! The server is closed for as long as `restored.json` exists, whatever the file contains. Removing
+//! a file also works on a full disk.
+
+use larder_client::save_json;
+use larder_core::{Error, Result, Timestamp, existing};
+use larder_store::log::Disk;
+use larder_system::time::{rfc3339, to_local};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const FILE_NAME: &str = "restored.json";
+
+/// The content of the file.
+#[derive(Serialize, Deserialize)]
+struct Restored {
+    /// The time of the restore point.
+    as_of: Timestamp,
+}
+
+/// Whether the server of a data directory is closed after a restore.
+pub(crate) struct RestoreHold {
+    path: PathBuf,
+    is_closed: Arc<AtomicBool>,
+}
+
+impl RestoreHold {
+    /// Closes the drive in `data`, which has just been restored to the time `as_of`.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub(crate) fn create(data: &Path, as_of: Timestamp) -> Result<()> {
+        let disk = Disk::new(data.to_owned(), None);
+        save_json(&disk, FILE_NAME, &Restored { as_of })
+    }
+
+    /// Reads the state of the drive in `data`. A view of a restore point is open, because it is
+    /// temporary. It closes if it is ever started as the real drive.
+    pub(crate) fn open(data: &Path, is_view: bool) -> Self {
+        let path = data.join(FILE_NAME);
+        let is_closed = !is_view && path.try_exists().unwrap_or(true);
+        Self {
+            path,
+            is_closed: Arc::new(AtomicBool::new(is_closed)),
+        }
+    }
+
+    /// Returns true if the server rejects its clients.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the flag behind [`RestoreHold::is_closed`], for the HTTP server.
+    pub(crate) fn flag(&self) -> Arc<AtomicBool> {
+        self.is_closed.clone()
+    }
+
+    /// Returns the local time of the restore point, or `None` if the file is unreadable.
+    pub(crate) fn restored_as_of(&self) -> Option<String> {
+        let restored: Restored = serde_json::from_slice(&std::fs::read(&self.path).ok()?).ok()?;
+        Some(to_local(&rfc3339(restored.as_of)))
+    }
+
+    /// Lets clients in. Does nothing unless the server is closed.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub(crate) fn release(&self) -> Result<()> {
+        if !self.is_closed() {
+            return Ok(());
+        }
+
+        let io_error = |e| Error::io(self.path.display().to_string(), e);
+        existing(std::fs::remove_file(&self.path).map_err(io_error))?;
+        // Without this, a power cut could close the server again.
+        let folder = File::open(self.path.with_file_name("."));
+        folder
+            .and_then(|folder| folder.sync_all())
+            .map_err(io_error)?;
+
+        self.is_closed.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+}

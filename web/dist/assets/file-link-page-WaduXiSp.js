@@ -1,1 +1,0 @@
-import{Dn as e,Nn as t,gr as n}from"./index-BS-mpqu5.js";function r(){return n(()=>location.replace(`${e}/index.php/f/${encodeURIComponent(t().segments[1]??`0`)}`)),null}export{r as default};
