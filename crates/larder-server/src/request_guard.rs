@@ -65,9 +65,10 @@ pub struct RequestGuard {
 }
 
 impl RequestGuard {
-    /// Rejects every request while the server is closed.
-    pub(crate) fn check_open(&self) -> Result<(), GuardError> {
-        if self.is_closed.load(Ordering::Relaxed) {
+    /// Rejects a request for `path` while the server is closed. The exception is the public page by
+    /// which clients recognize the server, so that they go on to get this explanation.
+    pub(crate) fn check_open(&self, path: &str) -> Result<(), GuardError> {
+        if self.is_closed.load(Ordering::Relaxed) && path != "/status.php" {
             let reason = "the server was restored from a backup, and its admin has yet to open it \
                           with `larder admin dismiss restored`";
             return Err((StatusCode::SERVICE_UNAVAILABLE, reason));

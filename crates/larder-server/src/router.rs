@@ -122,7 +122,7 @@ impl HttpService {
         );
 
         let guard_result = request_guard::check(&request, client.proxy_count, &self.guard.hosts)
-            .and_then(|()| self.guard.check_open());
+            .and_then(|()| self.guard.check_open(request.uri().path()));
         let mut response = match guard_result {
             Ok(()) => {
                 // Pinned in place, because the future is about 3 KB and `instrument` and `await`

@@ -209,7 +209,7 @@ impl Members {
 
     /// Removes a member from an active or deleted project, along with their locks, share links,
     /// uploads and tokens restricted to this project. Does nothing if the user is not a member.
-    /// Invitations that somebody has already used end too, unless members remove themselves.
+    /// Invitations that somebody has already used end too.
     ///
     /// Members may remove themselves, but not with a token, because they cannot rejoin on their own
     /// afterward.
@@ -246,10 +246,8 @@ impl Members {
             } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             remove_member(&mut changes, &mut project, &existing)?;
-            if !is_self {
-                self.records
-                    .end_used_invites(&mut changes, found.number, None)?;
-            }
+            self.records
+                .end_used_invites(&mut changes, found.number, None)?;
 
             // Remove the share links before committing the member's removal. In the opposite order,
             // a crash between the two steps would leave links that a later user with the same name

@@ -86,6 +86,8 @@ fn a_user_who_was_removed_after_the_backup_gets_no_newer_files() {
         .ok();
     put(&mut world.server().client(), "film", b"old");
     let (_, link) = share(&world.server_env, &["home/film"]);
+    let invite = ["project", "invite", "add", "home"];
+    world.server_env.run(&invite, TIMEOUT_SECS).ok();
     let device = world.device();
     backup(&world.server_env, "run");
 
@@ -111,13 +113,25 @@ fn a_user_who_was_removed_after_the_backup_gets_no_newer_files() {
     assert_eq!(status_for_ben(), 503);
     let by_link = Client::anonymous(address).send("GET", &format!("{link}/film"), &[], b"");
     assert_eq!(by_link.expect("the server responds").status, 503);
+    let url = format!("http://{address}");
+    let login = ["login", &url, "--user", "admin", "--password-stdin"];
+    let login = process::start(&mut TestEnv::new().command(&login))
+        .feed(PASSWORD.as_bytes())
+        .finish(TIMEOUT_SECS);
+    assert!(login.stderr.contains("restored from a backup"), "{login}");
     let status = world.server_env.run(&["status"], TIMEOUT_SECS);
     assert!(status.stdout.contains("admin dismiss restored"), "{status}");
 
+    let count_invites = |env: &TestEnv| {
+        let invites = env.json(&["project", "invite", "list", "home"], TIMEOUT_SECS);
+        invites.to_string().matches("expires").count()
+    };
+    assert_eq!(count_invites(&world.server_env), 1);
     world.server_env.run(&remove_ben, TIMEOUT_SECS).ok();
     let dismiss = ["admin", "dismiss", "restored"];
     world.server_env.run(&dismiss, TIMEOUT_SECS).ok();
     assert_eq!(status_for_ben(), 401);
+    assert_eq!(count_invites(&world.server_env), 0);
     device.push();
     assert_eq!(world.get("unsent"), b"not for Ben either");
     assert!(eventually(|| device

@@ -69,15 +69,11 @@ impl RestoreHold {
         Some(to_local(&rfc3339(restored.as_of)))
     }
 
-    /// Lets clients in. Does nothing unless the server is closed.
+    /// Lets clients in.
     ///
     /// # Errors
     /// Disk errors.
     pub(crate) fn release(&self) -> Result<()> {
-        if !self.is_closed() {
-            return Ok(());
-        }
-
         let io_error = |e| Error::io(self.path.display().to_string(), e);
         existing(std::fs::remove_file(&self.path).map_err(io_error))?;
         // Without this, a power cut could close the server again.

@@ -88,7 +88,7 @@ pub(super) fn server_problems(
 
 /// Takes a problem off the list. Disk errors return with the next error, a late copy with the next
 /// copy that fails or gets old, and the lack of a backup if a backup is started and then stopped.
-/// Dismissing a restore opens the server to its clients.
+/// Dismissing a restore ends all invitations, and opens the server to its clients.
 ///
 /// # Errors
 /// `Invalid` for a problem that cannot be dismissed, `Unsupported` for a mirror, and disk errors.
@@ -99,7 +99,12 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
     }
 
     match code {
-        ProblemCode::Restored => opened.restore_hold.release()?,
+        ProblemCode::Restored if opened.restore_hold.is_closed() => {
+            // Someone may have joined with an invitation after the backup, and have been removed
+            // again. The restored server has no user by which the operator could notice that.
+            opened.services()?.invites().remove_all()?;
+            opened.restore_hold.release()?;
+        }
         ProblemCode::CopyLate => copy::forget_overdue(opened)?,
         _ => {}
     }

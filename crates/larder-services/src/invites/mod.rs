@@ -21,7 +21,7 @@ use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_rest_proto::NewInvite;
-use larder_store::catalog::RecordCursor;
+use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
 /// The maximum number of invitations per project.
@@ -226,6 +226,17 @@ impl Invites {
                 ..caller.audit_event("invite-removed", id)
             });
             self.records.commit(changes)
+        })
+    }
+
+    /// Removes the invitations to all projects.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn remove_all(&self) -> Result<()> {
+        retry(|| {
+            self.records
+                .remove_invites(InviteRecord::BY_PROJECT, &RecordRange::All, None)
         })
     }
 

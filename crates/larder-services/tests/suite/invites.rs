@@ -551,9 +551,16 @@ fn a_new_password_ends_the_users_invitations() -> Result<()> {
 #[test]
 fn a_member_who_loses_access_cannot_return_with_a_used_invitation() {
     type Revoke = fn(&Services, &Caller, &str) -> Result<()>;
-    let revocations: [(&str, Revoke); 4] = [
+    let revocations: [(&str, Revoke); 5] = [
         ("removed from the project", |services, ann, project| {
             services.members().remove(ann, project, "ben")
+        }),
+        ("left the project", |services, _, project| {
+            services.members().remove(
+                &log_in(services, "ben").expect("he logs in"),
+                project,
+                "ben",
+            )
         }),
         ("demoted", |services, ann, project| {
             set_role(services, ann, project, "ben", Role::Viewer).map(drop)
@@ -591,15 +598,13 @@ fn a_member_who_loses_access_cannot_return_with_a_used_invitation() {
 #[test]
 fn a_used_invitation_survives_changes_that_it_cannot_undo() -> Result<()> {
     let (services, _) = services();
-    let [ann, ben, cat] = users(&services, ["ann", "ben", "cat"]);
+    let [ann, ben] = users(&services, ["ann", "ben"]);
     let project = add_project(&services, &ann, "work").id;
     let secret = invite(&services, &ann, &project, Role::Editor, 10);
     join(&services, &ben, &secret)?;
-    join(&services, &cat, &secret)?;
 
     set_role(&services, &ann, &project, "ben", Role::Owner)?;
     set_role(&services, &ann, &project, "ben", Role::Editor)?;
-    services.members().remove(&cat, &project, "cat")?;
 
     assert_eq!(open_invites(&services, &project).len(), 1);
     Ok(())
