@@ -17,7 +17,11 @@
 use crate::catalog::{CatalogChange, Cursor};
 use crate::kv::{KeyValue, Kv, PairVisitor, WriteBatch};
 use larder_core::{Error, ProjectNumber, Result};
+use smallvec::SmallVec;
 use std::borrow::Cow;
+
+/// A key in the server's index. Every lookup builds one, so most are kept on the stack.
+type OuterKey = SmallVec<[u8; 64]>;
 
 /// The bit set in the first key byte for projects other than `home`. No key kind uses this bit.
 const PROJECT_BIT: u8 = 0x80;
@@ -83,16 +87,20 @@ impl<K: Kv> ProjectKv<K> {
 
     /// Maps a project key to its key in the server's index. Returns `None` if the key is not valid
     /// for a project.
-    fn to_outer_key(&self, key: &[u8]) -> Option<Vec<u8>> {
+    fn to_outer_key(&self, key: &[u8]) -> Option<OuterKey> {
         if self.project == ProjectNumber::HOME {
-            return Some(key.to_vec());
+            return Some(OuterKey::from_slice(key));
         }
         let (kind, rest) = key.split_first()?;
         if kind & PROJECT_BIT != 0 {
             return None;
         }
-        let number = self.project.0.to_be_bytes();
-        Some([&[kind | PROJECT_BIT][..], &number, rest].concat())
+
+        let mut outer = OuterKey::new();
+        outer.push(kind | PROJECT_BIT);
+        outer.extend_from_slice(&self.project.0.to_be_bytes());
+        outer.extend_from_slice(rest);
+        Some(outer)
     }
 
     /// Maps a key in the server's index back to the project's key.
@@ -195,7 +203,7 @@ impl<K: Kv> Kv for ProjectKv<K> {
             let key = self
                 .to_outer_key(&key)
                 .ok_or_else(|| Error::invalid("key belongs to another project"))?;
-            Ok((key, value))
+            Ok((key.into_vec(), value))
         };
         let edits = batch
             .edits

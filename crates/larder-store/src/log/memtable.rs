@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 /// The memory that an edit takes besides its key and slot: its place in the tree, and the overhead
 /// of the allocator.
-const OVERHEAD_BYTES: usize = 68;
+const OVERHEAD_BYTES: usize = 82;
 
 /// A key and its slot; without a slot, the key is deleted.
 #[derive(Debug)]
 struct Edit {
     /// The numeric prefix of the key. See [`key_prefix`].
-    prefix: u64,
+    prefix: u128,
     /// The key length (2 bytes), followed by the key and the slot. Key and slot share one
     /// allocation, because a memtable has hundreds of thousands of edits.
     bytes: Box<[u8]>,
@@ -51,53 +51,25 @@ impl Edit {
     }
 }
 
-/// Returns an order-preserving numeric prefix of `key`: a smaller key has a smaller or equal
-/// prefix.
-///
-/// The 8-byte id after a key's kind byte often starts with zeros. The prefix stores only the count
-/// of those zeros, so that most node and chunk keys, and many names, get distinct prefixes.
-///
-/// From the highest bits down, a prefix has the kind (8 bits), the project number (16 bits, except
-/// in `home`), and as much of the [`id_prefix`] as fits.
-fn key_prefix(key: &[u8]) -> u64 {
+/// Returns the first 16 bytes of `key` as a number, so that a smaller key has a smaller or equal
+/// prefix. That is enough for the kind, the project number, a table and an id, so most keys get
+/// distinct prefixes.
+fn key_prefix(key: &[u8]) -> u128 {
     let mut start = [0; 16];
     let len = key.len().min(start.len());
     start[..len].copy_from_slice(&key[..len]);
-    let kind = u64::from(start[0]) << 56;
-    let rest = u128::from_be_bytes(start) << 8;
-    // The top bit of the kind is set in the keys of all projects except `home`.
-    let is_home_key = start[0] < 0x80;
-    if is_home_key {
-        return kind | id_prefix(rest);
-    }
-    // In the keys of projects other than `home`, the project number comes before the id. The prefix
-    // has room for only 16 bits of it, so all higher project numbers share one prefix.
-    let number = ((rest >> 96) as u64).min(0xffff);
-    let id = if number < 0xffff {
-        id_prefix(rest << 32) >> 16
-    } else {
-        0
-    };
-    kind | (number << 40) | id
-}
-
-/// Compresses an id and the bytes after it into the low 56 bits of a prefix: 4 bits for the id's
-/// length in bytes without its leading zeros, then the first 52 bits after those zeros.
-fn id_prefix(rest: u128) -> u64 {
-    let zeros = (rest.leading_zeros() / 8).min(8);
-    let id_len = u64::from(8 - zeros);
-    (id_len << 52) | ((rest << (8 * zeros)) >> (128 - 52)) as u64
+    u128::from_be_bytes(start)
 }
 
 /// A key with its numeric prefix. The prefix is compared first because it is stored inline in the
 /// tree, whereas reading the key costs a cache miss.
 trait PrefixedKey {
-    fn prefix(&self) -> u64;
+    fn prefix(&self) -> u128;
     fn key(&self) -> &[u8];
 }
 
 impl PrefixedKey for Edit {
-    fn prefix(&self) -> u64 {
+    fn prefix(&self) -> u128 {
         self.prefix
     }
 
@@ -107,8 +79,8 @@ impl PrefixedKey for Edit {
 }
 
 /// A search key, preceded by its prefix.
-impl PrefixedKey for (u64, &[u8]) {
-    fn prefix(&self) -> u64 {
+impl PrefixedKey for (u128, &[u8]) {
+    fn prefix(&self) -> u128 {
         self.0
     }
 
@@ -461,7 +433,7 @@ mod tests {
             table.bytes()
         );
         assert!(
-            allocated < 300 * FILES,
+            allocated < 330 * FILES,
             "{} bytes for each file",
             allocated / FILES
         );
