@@ -158,8 +158,14 @@ fn is_in_repository(rows: &Rows, side: Side, path: &[u8]) -> bool {
         return false;
     };
 
-    // Every repository has these files. Source: gitrepository-layout(5).
-    let essential = [dir.to_vec(), join(dir, b"HEAD"), join(dir, b"config")];
+    // Every repository has these items. Source: gitrepository-layout(5).
+    let essential = [
+        dir.to_vec(),
+        join(dir, b"HEAD"),
+        join(dir, b"config"),
+        join(dir, b"objects"),
+        join(dir, b"refs"),
+    ];
     let mut found = essential.iter().filter_map(|path| rows.get(path));
     found.all(|row| *row.state(side) != SideState::Gone)
 }

@@ -85,6 +85,18 @@ fn packing_a_git_repository_is_not_held_back_but_deleting_it_is() {
 }
 
 #[test]
+fn deleting_the_objects_of_a_git_repository_is_held_back() {
+    let (_, [mut one, _]) = devices(["readme", "code/.git/HEAD", "code/.git/config"]);
+    (0..80).for_each(|n| one.write(&format!("code/.git/objects/{n}"), "object"));
+    one.sync();
+    one.settings.max_delete.percent = None;
+
+    std::fs::remove_dir_all(one.path("code/.git/objects")).expect("the folder is removed");
+
+    assert_eq!(sync_holding_back_deletions(&one).len(), 1);
+}
+
+#[test]
 fn following_the_hint_sends_a_change_of_every_file() {
     let mut device = Device::new(&server());
     device.settings.max_delete.percent = None;
