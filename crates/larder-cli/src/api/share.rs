@@ -234,7 +234,7 @@ fn check_sent(context: &CliContext, argument: &str, target: &ProjectPath) -> Res
                 format!("{argument} has unsent changes, so a link would not show what you see");
             return Err(Error::conflict(message)
                 .with_code(ErrorCode::Unsent)
-                .with_hint("wait for them with `larder push --wait`, and try again"));
+                .with_hint("resume any paused uploads, run `larder push --wait`, and try again"));
         }
         screen::pause();
     }

@@ -24,8 +24,6 @@ use std::path::Path;
 pub const MIN_OPEN_FILES: u64 = 4096;
 /// A purge is worth suggesting if it frees [`MIN_FREE_BYTES`], or this share of a small drive.
 const WORTHWHILE_PERCENT: u64 = 10;
-/// What [`largest_cause`] calls the space of resumable uploads.
-const UPLOADS_CAUSE: &str = "unfinished uploads";
 /// A certificate with fewer seconds than this left has missed its renewal.
 const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
 
@@ -298,7 +296,7 @@ impl Checks<'_> {
              which shows what is in the way."
         } else if space
             .as_ref()
-            .is_some_and(|space| largest_cause(space, level).1 == UPLOADS_CAUSE)
+            .is_some_and(|space| largest_cause(space, level).0 == space.referenced.upload_bytes)
         {
             "Make room on that disk if those uploads are to finish. When another write needs their \
              space, the uploads that have been inactive for five minutes are removed."
@@ -403,7 +401,7 @@ fn largest_cause(space: &SpaceReport, level: FillLevel) -> (u64, &'static str) {
         (used.version_bytes, "old versions"),
         (used.purgeable_bytes, "deleted files"),
         (spared_bytes, "replaced files and deleted projects"),
-        (used.upload_bytes, UPLOADS_CAUSE),
+        (used.upload_bytes, "unfinished uploads"),
         (space.garbage_bytes, "remains that await garbage collection"),
         (space.overhead_bytes, "the index, thumbnails and reserve"),
     ];
