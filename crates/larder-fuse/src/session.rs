@@ -281,6 +281,15 @@ impl FuseMount {
         views.iter().all(|view| view.invalidator.flush(timeout))
     }
 
+    /// Returns the number of files that are open for writing, in all projects.
+    pub fn count_written_files(&self) -> usize {
+        let views = self.views.all();
+        views
+            .iter()
+            .map(|view| view.mount.count_written_files())
+            .sum()
+    }
+
     /// Commits everything written so far.
     pub fn save(&self) -> Result<()> {
         self.for_each_mount(Mount::sync_all)

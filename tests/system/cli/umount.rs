@@ -21,7 +21,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const EARLY_EXIT_WINDOW: Duration = Duration::from_millis(500);
 /// Runs a command with fusectl mounted, as on any machine with systemd. Without fusectl, an unmount
 /// immediately disconnects applications that use the mount.
-const WITH_FUSECTL: &str = "mount -t fusectl none /sys/fs/fuse/connections; exec \"$@\"";
+const WITH_FUSECTL: &str = "mountpoint -q /sys/fs/fuse/connections || \
+                            mount -t fusectl none /sys/fs/fuse/connections; exec \"$@\"";
 
 /// An action during an unmount.
 type UnmountAction = dyn Fn(&IsolatedMount<'_>);
@@ -62,7 +63,8 @@ impl<'a> IsolatedMount<'a> {
     fn start_umount(&self, point: &Path) -> RunningProcess {
         let mut command = Command::new("nsenter");
         command.args(["--mount", "--target", &self.process.id().to_string()]);
-        process::start(wrapped(&mut command, self.env.command(&["umount"])).arg(point))
+        let umount = self.env.command(&["umount", "--force"]);
+        process::start(wrapped(&mut command, umount).arg(point))
     }
 
     /// Unmounts while a file is open, and closes the file only after the mount has been detached
@@ -126,7 +128,7 @@ fn namespace_unavailable() -> Option<String> {
 }
 
 #[test]
-fn unmounting_waits_for_open_writers() {
+fn a_forced_unmount_waits_for_open_writers() {
     if let Some(why) = namespace_unavailable() {
         return skip(&why);
     }
@@ -178,6 +180,30 @@ fn mount_command(env: &TestEnv, point: &Path) -> Command {
     let mut command = env.command(&["mount", "--daemon"]);
     command.arg(env.data_dir()).arg(point);
     command
+}
+
+#[test]
+fn a_mount_stays_while_a_file_is_open_for_writing() {
+    if let Some(why) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&why);
+    }
+    let (env, point, _watchdog) = setup_with_watchdog("point");
+    process::run(&mut mount_command(&env, &point), TIMEOUT_S).ok();
+    let umount = || env.run(&["umount", &point.display().to_string()], TIMEOUT_S);
+    let mut recording = File::create(point.join("recording")).expect("the file is created");
+
+    let refused = umount();
+    assert!(
+        refused.code() == 1 && refused.stderr.contains("1 file open for writing"),
+        "{refused}"
+    );
+    recording
+        .write_all(b"more")
+        .expect("the file is still writable");
+
+    drop(recording);
+    umount().ok();
+    assert!(!is_mounted(&point));
 }
 
 #[test]

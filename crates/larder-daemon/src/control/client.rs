@@ -401,13 +401,15 @@ fn round_trip(
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{
-        Attach, Emblems, IsReadyToShare, IsSent, Metrics, Push, Status, Why, WhyFetched,
+        Attach, CountWrittenFiles, Emblems, IsReadyToShare, IsSent, Metrics, Push, Status, Why,
+        WhyFetched,
     };
     matches!(
         request,
         ControlRequest::Folders {
             request: FoldersRequest::List | FoldersRequest::Refresh
         } | Attach
+            | CountWrittenFiles { .. }
             | Status { .. }
             | Emblems { .. }
             | IsReadyToShare { .. }

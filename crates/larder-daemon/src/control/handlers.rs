@@ -276,6 +276,10 @@ impl RequestHandler {
                 policy,
             } => encode(self.mount(source, dir, &options, policy)),
             ControlRequest::Remount { dir, options } => encode(self.remount(dir, &options)),
+            ControlRequest::CountWrittenFiles { dir } => encode(
+                self.mounts()
+                    .map_or(Ok(0), |mounts| mounts.count_written_files(&dir)),
+            ),
             ControlRequest::Umount { dir } => encode(self.unmount(dir)),
             ControlRequest::Backup { request } => backup::execute(opened, request, progress),
             ControlRequest::Store(request) => self.maintain(selected, request, progress),

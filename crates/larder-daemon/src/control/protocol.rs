@@ -234,6 +234,12 @@ pub enum ControlRequest {
         /// The complete list of mount options.
         options: Vec<String>,
     },
+    /// Count the files whose writers would be cut off by [`ControlRequest::Umount`].
+    CountWrittenFiles {
+        /// The mount point.
+        #[serde(with = "json_path")]
+        dir: PathBuf,
+    },
     /// Unmount one of this process's mounts, after committing everything written through it.
     Umount {
         /// The mount point.

@@ -371,6 +371,16 @@ impl Mounts {
         state.is_shutting_down
     }
 
+    /// Returns the number of files whose writers [`Mounts::remove`] would cut off.
+    pub fn count_written_files(&self, dir: &Path) -> Result<usize> {
+        for mount in self.state.lock().mounts.values() {
+            if mount.mount_points()? == [dir] {
+                return Ok(mount.count_written_files());
+            }
+        }
+        Ok(0)
+    }
+
     /// Unmounts the mount whose only mount point is `dir`. Returns false if there is none.
     pub fn remove(&self, dir: &Path) -> Result<bool> {
         let mut state = self.state.lock();

@@ -365,6 +365,11 @@ impl Mount {
         self.shared.mount
     }
 
+    /// Returns the number of files that are open for writing.
+    pub fn count_written_files(&self) -> usize {
+        self.table.count_written()
+    }
+
     /// Returns the used and available space. Source: statvfs(3).
     pub fn stats(&self) -> Result<Usage> {
         self.drive.quota().usage()

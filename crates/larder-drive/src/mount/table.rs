@@ -451,6 +451,11 @@ impl OpenFileTable {
         self.files_where(|_| true)
     }
 
+    /// Returns the number of files that are open for writing.
+    pub fn count_written(&self) -> usize {
+        self.files_where(|slot| slot.writers > 0).len()
+    }
+
     fn files_where(&self, predicate: fn(&Slot) -> bool) -> Vec<Arc<WorkingFile>> {
         let mut files = Vec::new();
         for shard in &self.files {

@@ -3,9 +3,9 @@
 
 use crate::commands::autostart;
 use crate::context::CliContext;
-use crate::escape;
 use crate::output::{self, count, size};
 use crate::target::absolute;
+use crate::{escape, screen};
 use clap::Args;
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
@@ -14,12 +14,18 @@ use larder_daemon::control::protocol::{ControlRequest, Unmounted};
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_device::origin_file::OriginFile;
 use larder_sync::UnsentFiles;
+use larder_system::clock::tick;
+use larder_system::shell::shell_quote;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Timeout for uploading pending changes with `--wait`.
 const PUSH_TIMEOUT_MS: u64 = 7 * 24 * 3600 * 1000;
+/// How long to wait for files to be closed. The kernel reports a close only after close(2) has
+/// returned.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Unmount a drive, or all projects of a server
 #[derive(Args, Debug)]
@@ -29,13 +35,16 @@ pub struct UmountArgs {
     /// Wait until all changes are uploaded to the server
     #[arg(long)]
     wait: bool,
+    /// Unmount even if programs have files open for writing. Their later writes fail
+    #[arg(long)]
+    force: bool,
 }
 
 impl UmountArgs {
     /// Unmounts a drive, as [`unmount`] does.
     ///
     /// # Errors
-    /// Errors from [`unmount`].
+    /// `Conflict` if files are open for writing; errors from [`unmount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = match self.dir {
             Some(dir) => absolute(&dir)?,
@@ -44,6 +53,10 @@ impl UmountArgs {
         if self.wait {
             wait_for_push(context, &dir)?;
         }
+        if !self.force {
+            check_no_writers(context, &dir)?;
+        }
+
         // Look this up now, while the mount is still in the mount table.
         let mount_again = remount_command(&dir)?;
         let was_automatic = autostart::forget(&dir);
@@ -67,6 +80,40 @@ impl UmountArgs {
             ));
         }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Checks that no program has a file open for writing in the mount at `dir`, as a database or a
+/// recording does.
+fn check_no_writers(context: &CliContext, dir: &Path) -> Result<()> {
+    let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else {
+        return Ok(());
+    };
+    let store = context.store_in(Some(mount.source))?;
+    let request = ControlRequest::CountWrittenFiles { dir: mount.dir };
+
+    let started = tick();
+    loop {
+        // A mount whose process does not answer has to remain removable.
+        let response = client::send_to_running(&store, &request).ok().flatten();
+        let files = response.and_then(|files| files.as_u64()).unwrap_or(0);
+        if files == 0 {
+            return Ok(());
+        }
+
+        if tick().since(started) >= CLOSE_TIMEOUT {
+            let dir = dir.display();
+            let message = format!(
+                "{dir} is busy, with {} open for writing",
+                count(files, "file")
+            );
+            let hint = format!(
+                "close the programs that `fuser -vm {}` lists, or add --force",
+                shell_quote(&dir.to_string())
+            );
+            return Err(Error::conflict(message).with_hint(hint));
+        }
+        screen::pause();
     }
 }
 
