@@ -94,6 +94,7 @@ fn run_writers_under_faults(
 /// send.
 fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryState> {
     for (device, label) in world.devices.iter().zip(["A", "B"]) {
+        device.accept_incomplete_files();
         if let Err(why) = device.push() {
             findings.push(format!("device {label}: {why}"));
         }

@@ -291,6 +291,30 @@ impl Device {
             .expect("the value is a number")
     }
 
+    /// Accepts the files that a full disk has cut short, as the device's problem advises. For
+    /// example, git leaves a temporary object behind when it cannot write it.
+    pub fn accept_incomplete_files(&self) {
+        let mount = self.project_root().display().to_string();
+        let mut accepted = Vec::new();
+        loop {
+            let pushed = self.env.run(&["push", &mount, "--json"], 60);
+            let status: serde_json::Value =
+                serde_json::from_str(&pushed.stdout).unwrap_or_default();
+            let mut problems = status["device_problems"].as_array().into_iter().flatten();
+            let Some(problem) = problems.find(|problem| problem["code"] == "incomplete") else {
+                return;
+            };
+
+            let path = format!(
+                "{mount}{}",
+                problem["subject"].as_str().expect("it is a path")
+            );
+            assert!(!accepted.contains(&path), "{path} is still incomplete");
+            crate::support::process::ok("touch", &["-c", &path], 60);
+            accepted.push(path);
+        }
+    }
+
     /// Sends all changes. A long round leaves thousands, so this waits as long as their number
     /// keeps falling.
     ///
