@@ -5,9 +5,9 @@
 use crate::History;
 use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
-use crate::operation::{Client, Command, LaptopEvent, Operation, SaveStyle};
+use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle};
 use crate::oracle::Invariant;
-use crate::stories::{move_to, rename, replay, save, sync};
+use crate::stories::{delete, move_to, rename, replay, save, sync};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -34,6 +34,28 @@ const SIGNATURES: &[Signature] = &[
         name: "undo of an undo after a purge",
         invariants: &[Invariant::RequestsDoWhatTheySay],
         kinds: &["RestoreFolder", "Undo", "Purge", "Undo"],
+    },
+    Signature {
+        name: "copy with the content that its path had before",
+        invariants: &[Invariant::AllSentIsTrue],
+        kinds: &[
+            "Copy",
+            "folder Sync",
+            "folder Move",
+            "folder Copy",
+            "Delete",
+        ],
+    },
+    Signature {
+        name: "move of a file that is deleted and brought back by a late edit",
+        invariants: &[Invariant::AllSentIsTrue],
+        kinds: &[
+            "laptop Save",
+            "folder Save",
+            "folder Sync",
+            "folder Move",
+            "Delete",
+        ],
     },
 ];
 
@@ -87,5 +109,36 @@ fn known_fault_an_undo_keeps_a_file_whose_replacement_has_been_purged() {
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 2)),
         Operation::Server(Command::Purge("home".into())),
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 9)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(AllSentIsTrue)")]
+fn known_fault_a_copy_with_the_earlier_content_of_its_path_is_a_new_file() {
+    let copy =
+        |client, from: &str, to: &str| Operation::Edit(client, Edit::Copy(from.into(), to.into()));
+    replay([
+        copy(Client::Phone(Anna), "home/x.txt", "home/c/x.txt"),
+        Operation::Sync(Client::Folder(Anna)),
+        move_to(Client::Phone(Anna), "home/x.txt", "home/c/y.txt"),
+        save(Client::Folder(Anna), "home/x.txt", SaveStyle::InPlace),
+        move_to(Client::Folder(Anna), "home/x.txt", "home/z.txt"),
+        copy(Client::Folder(Anna), "home/c/x.txt", "home/x.txt"),
+        delete(Client::Phone(Ben), "home/c"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(AllSentIsTrue)")]
+fn known_fault_a_moved_file_keeps_its_content_if_a_late_edit_brings_the_original_back() {
+    let file = "home/a/b/z.txt";
+    replay([
+        sync(Ben),
+        Operation::Sync(Client::Folder(Ben)),
+        save(Client::Laptop(Ben), file, SaveStyle::InPlace),
+        save(Client::Folder(Ben), file, SaveStyle::InPlace),
+        Operation::Sync(Client::Folder(Ben)),
+        move_to(Client::Folder(Ben), file, "home/y.txt"),
+        delete(Client::Phone(Anna), "home/a"),
     ]);
 }
