@@ -8,7 +8,7 @@ use larder_core::{
     ChunkId, Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing,
 };
 use larder_store::Op;
-use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, moves, paginate};
+use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, moves, paginate, versions};
 use std::collections::{HashMap, HashSet};
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
@@ -259,7 +259,7 @@ impl<'a> TreeRestore<'a> {
         let finished_journals = self.finished_journals(&to_restore);
         for (deletion, node) in to_restore {
             let has_moved = moves::forwarding(self.history.catalog(), node.id)?.is_some();
-            if has_moved || finished_journals.contains(&node.id) {
+            if has_moved || finished_journals.contains(&node.id) || self.is_thinned(&node)? {
                 continue;
             }
             if self.restore_name(deletion, node, folders)? {
@@ -268,6 +268,18 @@ impl<'a> TreeRestore<'a> {
         }
         self.outcome.skipped += skipped;
         Ok(())
+    }
+
+    /// Returns true if the deleted `node` has lost its content to thinning. For example, an editor
+    /// renamed it to `notes~` during a save, and deleted it shortly before its folder was deleted.
+    fn is_thinned(&self, node: &Node) -> Result<bool> {
+        if !node.is_file() || node.size_bytes() > 0 {
+            return Ok(false);
+        }
+        let last = versions(self.history.catalog(), node.id)
+            .last()
+            .transpose()?;
+        Ok(last.is_some_and(|last| last.is_thinned && last.node.version == node.version))
     }
 
     /// Returns the journals among `deleted` that SQLite itself had removed, after it had written
