@@ -309,7 +309,10 @@ impl Placements {
             // Either would let an eviction take the files of a pinned folder.
             let current = self.current();
             let text = follow(local_catalog, &current.record, None)?.record.text;
-            let rules = Rules::parse_stored(&text).unwrap_or_else(|_| current.rules.clone());
+            let followed = Rules::parse_stored(&text).unwrap_or_else(|_| current.rules.clone());
+            // The current rules count too, because they decide what the status calls pinned.
+            let mut rules = vec![current.rules.clone(), followed];
+            rules.dedup();
             if searched.as_ref() == Some(&rules) {
                 break;
             }
@@ -320,9 +323,11 @@ impl Placements {
                 path: DrivePath::default(),
             };
             whole_tree.for_each_file(
-                |path| rules.may_pin_below(path),
+                |path| rules.iter().any(|rules| rules.may_pin_below(path)),
                 |at, node| {
-                    if decide(&rules, at, node.kind).placement == Placement::Pinned {
+                    let is_pinning =
+                        |rules| decide(rules, at, node.kind).placement == Placement::Pinned;
+                    if rules.iter().any(is_pinning) {
                         pinned.insert(node.id);
                     }
                     Ok(())
