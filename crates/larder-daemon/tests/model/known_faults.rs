@@ -5,9 +5,9 @@
 use crate::History;
 use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
-use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle};
+use crate::operation::{Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle};
 use crate::oracle::Invariant;
-use crate::stories::{delete, move_to, rename, replay, save, sync};
+use crate::stories::{delete, move_to, rename, replay, save, sync, trash, write};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -38,13 +38,7 @@ const SIGNATURES: &[Signature] = &[
     Signature {
         name: "copy with the content that its path had before",
         invariants: &[Invariant::AllSentIsTrue],
-        kinds: &[
-            "Copy",
-            "folder Sync",
-            "folder Move",
-            "folder Copy",
-            "Delete",
-        ],
+        kinds: &["folder Sync", "folder Move", "folder Copy"],
     },
     Signature {
         name: "move of a file that is deleted and brought back by a late edit",
@@ -56,6 +50,21 @@ const SIGNATURES: &[Signature] = &[
             "folder Move",
             "Delete",
         ],
+    },
+    Signature {
+        name: "restore from the trash of a file that a late edit has brought back",
+        invariants: &[Invariant::AllSentIsTrue],
+        kinds: &["phone Save", "laptop Save", "Trash", "PutBack"],
+    },
+    Signature {
+        name: "link to a folder that a late move has passed through",
+        invariants: &[Invariant::FolderLinksComeBack],
+        kinds: &["laptop Move", "laptop Delete", "Share", "phone Delete"],
+    },
+    Signature {
+        name: "link to a folder that is restored into a new parent",
+        invariants: &[Invariant::FolderLinksComeBack],
+        kinds: &["Share", "phone Delete", "phone Move", "Undelete"],
     },
 ];
 
@@ -140,5 +149,46 @@ fn known_fault_a_moved_file_keeps_its_content_if_a_late_edit_brings_the_original
         Operation::Sync(Client::Folder(Ben)),
         move_to(Client::Folder(Ben), file, "home/y.txt"),
         delete(Client::Phone(Anna), "home/a"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(AllSentIsTrue)")]
+fn known_fault_a_file_from_the_trash_keeps_its_content_if_a_late_edit_came_first() {
+    replay([
+        sync(Ben),
+        save(Client::Phone(Anna), "home/x.txt", SaveStyle::InPlace),
+        write(Ben, "home/x.txt"),
+        sync(Anna),
+        trash(Anna, "home/x.txt"),
+        sync(Anna),
+        sync(Ben),
+        Operation::Desktop(Anna, DesktopAction::PutBack("home/x.txt".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(FolderLinksComeBack)")]
+fn known_fault_a_link_comes_back_with_a_folder_that_a_late_move_has_passed_through() {
+    replay([
+        sync(Ben),
+        rename(Ben, "home/a/x.txt", "home/a/b/z.txt"),
+        delete(Client::Laptop(Ben), "home/a/b"),
+        Operation::Server(Command::Share("home/a/b".into())),
+        delete(Client::Phone(Ben), "home/a/b"),
+        sync(Ben),
+        Operation::Server(Command::Undelete("home/a/b".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(FolderLinksComeBack)")]
+fn known_fault_a_link_comes_back_with_a_folder_that_is_restored_into_a_new_parent() {
+    replay([
+        Operation::Server(Command::Share("home/a/b".into())),
+        delete(Client::Phone(Ben), "home/a"),
+        save(Client::Phone(Ben), "home/z.txt", SaveStyle::InPlace),
+        move_to(Client::Phone(Anna), "home/z.txt", "home/a/y.txt"),
+        Operation::Server(Command::Undelete("home/a/b".into())),
     ]);
 }

@@ -6,7 +6,9 @@ use crate::disk::LaptopDisk;
 use crate::operation::{Fullness, User};
 use crate::replica::Replica;
 use crate::server::Server;
-use crate::tree::{Content, FolderId, Tree, file_name, in_project, overlap, parent, project};
+use crate::tree::{
+    Content, FolderId, Tree, file_name, in_project, is_within, overlap, parent, project,
+};
 use larder_core::{ErrorKind, Name, NodeId, ProjectNumber, Result};
 use larder_device_proto::Origin;
 use larder_drive::desktop_trash::{Trash, TrashItem};
@@ -150,6 +152,12 @@ impl Laptop {
     /// Returns the rule that the user has written.
     pub fn rule(&self) -> Option<Rule> {
         self.rules().into_iter().next()
+    }
+
+    /// Returns true if any rule pins `path`, including the rules that have followed a move.
+    pub fn pins(&self, path: &str) -> bool {
+        let is_pinning = |rule: &Rule| matches!(rule, Rule::Pin(top) if is_within(path, top));
+        self.rules().iter().any(is_pinning)
     }
 
     /// Returns true if a rule hides `path`, or something in it.

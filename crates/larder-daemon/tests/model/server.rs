@@ -335,6 +335,8 @@ impl Server {
 
     /// Thins the histories of a project, and returns the contents of the versions that are gone.
     pub fn thin(&self, project: &str) -> Result<BTreeSet<Content>> {
+        // Purged content must not count as thinned, and stays readable until a collection.
+        self.maintenance.collect_garbage(false, &|_| {})?;
         let mut thinned = self.versions(project)?;
         let thinning = Thinning {
             min_freed_bytes: 0,

@@ -1134,3 +1134,69 @@ fn thinning_keeps_a_version_that_another_file_was_moved_over() {
         Operation::Server(Command::Thin("home".into())),
     ]);
 }
+
+#[test]
+fn an_undo_removes_a_new_file_that_was_moved_to_another_project_and_back() {
+    let command = Operation::Server;
+    replay([
+        command(Command::Split("home/a/b".into())),
+        save(Client::Phone(Anna), "home/y.txt", SaveStyle::InPlace),
+        command(Command::Move("home/y.txt".into(), "project5/x.txt".into())),
+        command(Command::Move("project5/x.txt".into(), "home/y.txt".into())),
+        command(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
+    ]);
+}
+
+#[test]
+fn thinning_removes_nothing_from_a_folder_that_was_moved_back() {
+    let command = Operation::Server;
+    replay([
+        command(Command::Split("home/a".into())),
+        command(Command::Move("project5/b".into(), "home/c".into())),
+        command(Command::Move("home/c".into(), "project5/c".into())),
+        command(Command::Thin("home".into())),
+    ]);
+}
+
+#[test]
+fn a_folder_that_leaves_a_pinned_project_stays_cached() {
+    let command = Operation::Server;
+    replay([
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/a".into())),
+        command(Command::Split("home/a".into())),
+        command(Command::Move("project7/b".into(), "home/b".into())),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Free("home".into())),
+    ]);
+}
+
+#[test]
+fn a_deleted_folder_comes_back_without_its_thinned_backup_files() {
+    let phone = Client::Phone(Ben);
+    replay([
+        save(phone, "home/a/x.txt", SaveStyle::Replace),
+        save(phone, "home/a/x.txt", SaveStyle::Replace),
+        save(phone, "home/a/x.txt", SaveStyle::Backup),
+        save(phone, "home/a/x.txt", SaveStyle::Replace),
+        Operation::Server(Command::Thin("home".into())),
+        sync(Ben),
+        delete(Client::Laptop(Ben), "home/a"),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        Operation::Server(Command::Undelete("home/a".into())),
+    ]);
+}
+
+#[test]
+fn a_pinned_file_that_outlives_its_folder_is_not_evicted() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/y.txt".into())),
+        rename(Anna, "home/a/y.txt", "home/a/x.txt"),
+        save(Client::Phone(Ben), "home/a/x.txt", SaveStyle::Backup),
+        delete(Client::Laptop(Anna), "home/a"),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Free("home".into())),
+        Operation::Laptop(Anna, LaptopEvent::FillDisk(Fullness::BelowFloor)),
+    ]);
+}

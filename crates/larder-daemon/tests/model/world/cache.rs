@@ -181,8 +181,9 @@ impl World {
                 .tree
                 .files_in(project(path))
                 .any(|(_, own)| own == *content);
-            let is_needed =
-                pinned.contains(content) || self.unsent_trash.contains(&(user, *content));
+            let mut files = self.views[&client].files.iter();
+            let is_pinned = files.any(|(file, own)| own == content && laptop.pins(file));
+            let is_needed = is_pinned || self.unsent_trash.contains(&(user, *content));
             if is_on_server && !is_busy && !is_needed {
                 Invariant::FreeingFrees.check(!laptop.device.is_cached(*content), || {
                     format!("{client} has kept {content:?}")

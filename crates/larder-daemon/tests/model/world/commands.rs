@@ -151,13 +151,28 @@ impl World {
 
             let mut trees = self.past.range(first_step..).map(|(_, (_, tree))| tree);
             let is_older = trees.all(|tree| tree.files.get(path) == Some(content));
-            if is_older || !is_within(path, project) {
+            if (is_older && !self.was_made_in(project, *content, since))
+                || !is_within(path, project)
+            {
                 Invariant::RequestsDoWhatTheySay.check(self.tree.count(*content) > 0, || {
                     format!("the undo removed {path}, which had not changed")
                 })?;
             }
         }
         Ok(())
+    }
+
+    /// Returns true if `content` first reached the server in `project`, at step `since` or later. An
+    /// undo removes such a file even if it has been moved to another project and back.
+    fn was_made_in(&self, project: &str, content: Content, since: u32) -> bool {
+        let first_step = self.past.range(since..).next().map(|(step, _)| step);
+        let first_seen = self
+            .past
+            .iter()
+            .find(|(_, (_, tree))| tree.count(content) > 0);
+        first_seen.is_some_and(|(step, (_, tree))| {
+            Some(step) > first_step && tree.files_in(project).any(|(_, own)| own == content)
+        })
     }
 
     /// Returns the contents that an undo or a restore of `root` may need room for.
