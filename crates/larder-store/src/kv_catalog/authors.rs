@@ -70,11 +70,9 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
         }
         if last.author != author {
             txn.write(keys::author(at), Some(keys::encode(&author)));
+            last.author = author.clone();
         }
-        last = LastChange {
-            at,
-            author: author.clone(),
-        };
+        last.at = at;
     }
 
     txn.write(keys::LAST_CHANGE.to_vec(), Some(keys::encode(&last)));

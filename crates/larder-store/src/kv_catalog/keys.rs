@@ -141,6 +141,11 @@ pub(super) fn record(table: RawTable, name: &[u8]) -> Vec<u8> {
     [RECORDS, &[table as u8], name].concat()
 }
 
+/// Returns the key of the record whose name is `tag`, then `id`, then `rest`.
+pub(super) fn record_with_id(table: RawTable, tag: u8, id: NodeId, rest: &[u8]) -> Vec<u8> {
+    with_id(&[RECORDS[0], table as u8, tag], id, rest)
+}
+
 /// Key of the position in the server's change feed. Only a mirror has this record.
 pub(super) fn mirror_cursor() -> Vec<u8> {
     record(RawTable::Mirror, mirror::CURSOR)

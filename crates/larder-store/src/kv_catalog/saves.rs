@@ -373,12 +373,12 @@ fn load_vacancy(txn: &Txn<'_>, at: &Location) -> Result<Option<Vacancy>> {
 }
 
 fn load(txn: &Txn<'_>, node: NodeId) -> Result<Vec<Save>> {
-    Ok(decode_intact(txn.record(TABLE, &node_key(node)))?.unwrap_or_default())
+    Ok(decode_intact(txn.read(&saves_key(node)))?.unwrap_or_default())
 }
 
 fn store(txn: &mut Txn<'_>, node: NodeId, saves: &[Save]) {
     let value = (!saves.is_empty()).then(|| keys::encode(&saves));
-    txn.write(keys::record(TABLE, &node_key(node)), value);
+    txn.write(saves_key(node), value);
 }
 
 /// Decodes a record. A damaged record counts as missing, so that it cannot block its file.
@@ -393,11 +393,16 @@ fn node_key(node: NodeId) -> Vec<u8> {
     [&b"n"[..], &node.0.to_be_bytes()].concat()
 }
 
+/// Returns the full index key for [`node_key`].
+fn saves_key(node: NodeId) -> Vec<u8> {
+    keys::record_with_id(TABLE, b'n', node, b"")
+}
+
 /// Returns a full index key, because a name can be too long for [`Txn::set_record`].
 fn vacancy_key((parent, name): &Location) -> Vec<u8> {
-    [&vacancies_key(*parent)[..], name.as_bytes()].concat()
+    keys::record_with_id(TABLE, b'v', *parent, name.as_bytes())
 }
 
 fn vacancies_key(folder: NodeId) -> Vec<u8> {
-    keys::record(TABLE, &[&b"v"[..], &folder.0.to_be_bytes()].concat())
+    keys::record_with_id(TABLE, b'v', folder, b"")
 }

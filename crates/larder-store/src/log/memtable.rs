@@ -30,7 +30,13 @@ impl Edit {
             "a slot begins with its kind"
         );
         let key_len = u16::try_from(key.len()).expect("log records cannot have longer keys");
-        let bytes = [&key_len.to_le_bytes()[..], key, slot.unwrap_or_default()].concat();
+        let slot = slot.unwrap_or_default();
+
+        // This is faster than `concat`.
+        let mut bytes = Vec::with_capacity(size_of::<u16>() + key.len() + slot.len());
+        bytes.extend_from_slice(&key_len.to_le_bytes());
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(slot);
         Self {
             prefix: key_prefix(key),
             bytes: bytes.into_boxed_slice(),
