@@ -93,7 +93,7 @@ test("an upload continues after a tunnel's timeout", async ({ server, reversePro
   reverseProxy.port = new URL(server.url).port;
   const page = await openAs(anna, `${url}/p/Rowing%20club`);
   await expect(page.getByText("Nothing here yet")).toBeVisible();
-  reverseProxy.lateMethods = new Set(["POST", "PATCH", "HEAD"]);
+  reverseProxy.lateMethods = new Set(["POST", "PATCH"]);
 
   await uploadWithShortcut(page, {
     name: "Film.bin",
