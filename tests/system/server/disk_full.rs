@@ -9,7 +9,6 @@ use crate::support::server::{Server, TestEnv};
 use larder_testkit::Random;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 /// The size of each test file.
 const FILE_BYTES: usize = 4 << 20;
@@ -87,8 +86,9 @@ fn an_abandoned_upload_gives_way_on_a_full_disk() {
     assert!((10..24).contains(&stored_parts.count()));
     assert!(!is_stored("/dav/home/report"), "an active upload is kept");
 
+    // A server distrusts a jump of the clock, unless the machine has booted in the last two hours.
     clock.set(600);
-    clock.advance(Duration::from_secs(600));
+    env.run(&["admin", "gc", "--accept-clock"], 60).ok();
     assert!(support::eventually(|| is_stored("/dav/home/report")));
     server.stop();
 }
