@@ -15,6 +15,7 @@ pub struct DeferredEntries {
     /// Folders in which the deferred entries change names.
     folders: HashSet<NodeId>,
     has_moves: bool,
+    has_recursive_delete: bool,
     has_any: bool,
 }
 
@@ -63,6 +64,7 @@ impl DeferredEntries {
             self.attrs.extend(change.attrs);
             self.folders.extend(change.folders);
             self.has_moves |= is_move(step);
+            self.has_recursive_delete |= is_recursive_delete(step);
         }
         self.has_any = true;
     }
@@ -76,6 +78,14 @@ impl DeferredEntries {
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
         (self.has_moves && entry.steps.iter().any(is_move))
             || self.blocks_without_folder_moves(entry)
+    }
+
+    /// Returns true if one of these entries has to wait for `entry`, which must be older than all
+    /// of them. This is [`DeferredEntries::blocks`] in the other direction.
+    pub fn depends_on(&self, entry: &QueuedEntry) -> bool {
+        self.has_recursive_delete
+            || (self.has_moves && entry.steps.iter().any(is_move))
+            || entry.steps.iter().any(|step| self.overlaps(step))
     }
 
     /// Like [`DeferredEntries::blocks`], for an entry that is known not to move a folder.
@@ -106,17 +116,11 @@ impl DeferredEntries {
     }
 
     fn blocks_step(&self, step: &OutboxStep) -> bool {
-        let is_recursive_delete = matches!(
-            step,
-            OutboxStep::Unlink {
-                what: Removal::Tree,
-                ..
-            }
-        );
-        if self.has_any && is_recursive_delete {
-            return true;
-        }
+        (self.has_any && is_recursive_delete(step)) || self.overlaps(step)
+    }
 
+    /// Returns true if `step` and one of these entries touch the same name or node.
+    fn overlaps(&self, step: &OutboxStep) -> bool {
         let change = Change::from_step(step);
         let is_modified = |id: &NodeId| self.modified_nodes.contains(id);
         let is_changed = |id: &NodeId| is_modified(id) || self.attrs.contains(id);
@@ -126,6 +130,16 @@ impl DeferredEntries {
             || change.modified_nodes.iter().any(is_used)
             || change.folders.iter().any(is_modified)
     }
+}
+
+fn is_recursive_delete(step: &OutboxStep) -> bool {
+    matches!(
+        step,
+        OutboxStep::Unlink {
+            what: Removal::Tree,
+            ..
+        }
+    )
 }
 
 fn is_move(step: &OutboxStep) -> bool {

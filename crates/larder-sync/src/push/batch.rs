@@ -8,7 +8,7 @@
 //! other clients see them atomically. Otherwise, the leading entries are sent first as long as they
 //! only add files. The outbox is ordered by last write, so those entries cannot refer to anything
 //! later. If the remainder is still too large, new files go first, then modifications, and
-//! deletions last.
+//! deletions last. A deletion that frees a name for a later entry counts as a modification.
 //!
 //! See `docs/decisions/0420-push-point-in-time-snapshots.md`.
 
@@ -241,22 +241,12 @@ impl Batch {
         }
     }
 
-    /// Keeps up to `max_len` entries, preferring entries that only add files, then entries that
-    /// delete nothing.
+    /// Keeps up to `max_len` entries, preferring entries that only add files, then all others
+    /// except the deletions that can wait.
     fn prioritize(&mut self, max_len: usize) {
-        let deletes_nothing = |entry: &QueuedEntry| {
-            !entry
-                .steps
-                .iter()
-                .any(|step| matches!(step, OutboxStep::Unlink { .. }))
-        };
-        // An editor that saves by renaming leaves a chain of entries in which each one waits for
-        // the previous one. Sorting those by kind would take several requests per version.
-        let earlier_saves = entries_with_reused_names(&self.entries);
-        let goes_first =
-            |entry: &QueuedEntry| is_addition(entry) || earlier_saves.contains(&entry.number);
-        let preferences: [&dyn Fn(&QueuedEntry) -> bool; 3] =
-            [&goes_first, &deletes_nothing, &|_| true];
+        let late_deletions = deletions_that_can_wait(&self.entries);
+        let is_needed = |entry: &QueuedEntry| !late_deletions.contains(&entry.number);
+        let preferences: [&dyn Fn(&QueuedEntry) -> bool; 3] = [&is_addition, &is_needed, &|_| true];
 
         for is_preferred in preferences {
             let has_found_any = self.keep_preferred(is_preferred);
@@ -293,6 +283,28 @@ impl Batch {
         self.skipped.sort_unstable();
         true
     }
+}
+
+/// Returns the numbers of the deletions on which only other such deletions depend.
+///
+/// The remaining deletions have to stay in order with the modifications. For example, `git gc`
+/// removes `objects/ab`, and the next commit creates that folder again. If the removal waited, the
+/// new objects would wait too, and the branch that refers to them would arrive first.
+fn deletions_that_can_wait(entries: &[QueuedEntry]) -> HashSet<u64> {
+    let mut numbers = HashSet::new();
+    let mut needed = DeferredEntries::default();
+    for entry in entries.iter().rev() {
+        let is_deletion = entry
+            .steps
+            .iter()
+            .any(|step| matches!(step, OutboxStep::Unlink { .. }));
+        if is_deletion && !needed.depends_on(entry) {
+            numbers.insert(entry.number);
+        } else {
+            needed.add(entry);
+        }
+    }
+    numbers
 }
 
 /// Counts the entries whose name or content a later entry changes again.

@@ -1,14 +1,16 @@
 //! Tests that a device sends changes to the same name in order, even if some operations fail.
 
+use super::overtaking::SlowDevice;
 use super::salvage::Device;
 use larder_core::{
     ChunkId, ErrorKind, Extent, MINUTE_NS, Manifest, ManifestRoot, Name, NodeId, NodeKind,
 };
-use larder_store::catalog::Replace;
+use larder_store::catalog::{Replace, Unlink};
 use larder_store::memory::MemoryChunks;
 use larder_store::{Catalog, ChunkStore, Op};
 use larder_testkit::faulty::StoreCall;
 use larder_testkit::{Request, Server};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -49,6 +51,51 @@ fn offline_versions_do_not_split_a_cut() {
         }));
         device.push();
         assert_eq!(commits.load(Ordering::Relaxed), 1);
+    }
+}
+
+#[test]
+fn a_branch_does_not_overtake_objects_whose_folder_was_removed_and_created_again() {
+    const OBJECT_COUNT: usize = 300;
+    let object = |number: usize| format!("objects/{number}");
+    let mut device = SlowDevice::new(&["objects/packed", "branch", "old-pack"]);
+    let old_folder = device.find_or_create("objects", NodeKind::Folder);
+
+    // `git gc`, and then a commit that does not fit in one request.
+    device.remove("old-pack");
+    device.remove("objects/packed");
+    let (parent, name) = device.locate("objects");
+    let mode = Unlink::EmptyFolder;
+    device.device.commit(Op::Unlink { parent, name, mode });
+    for number in 0..OBJECT_COUNT {
+        device.save(&object(number), 10);
+    }
+    device.save("branch", 20);
+
+    // After each request: the number of new objects, whether the branch is new, and whether the
+    // old pack is gone.
+    let states = Arc::new(Mutex::new(Vec::new()));
+    let recorded = states.clone();
+    *device.server.on_commit.lock() = Some(Box::new(move |catalog| {
+        let find = |name| catalog.lookup(ROOT, &Name::new(name).expect("the name is valid"));
+        let objects = match find("objects") {
+            Ok(folder) if folder.id != old_folder => catalog.list(folder.id, None, 999),
+            _ => Ok(Vec::new()),
+        };
+        recorded.lock().push((
+            objects.expect("the folder is listed").len(),
+            find("branch").is_ok_and(|branch| branch.size_bytes() == 20),
+            find("old-pack").is_err(),
+        ));
+    }));
+    device.finish();
+
+    let states = states.lock();
+    assert_eq!(states.last(), Some(&(OBJECT_COUNT, true, true)));
+    assert!(states.len() > 1, "the changes fit in one request");
+    for &(objects, is_branch_new, is_pack_gone) in states.iter() {
+        assert!(!is_branch_new || objects == OBJECT_COUNT, "{states:?}");
+        assert!(!is_pack_gone || is_branch_new, "{states:?}");
     }
 }
 
