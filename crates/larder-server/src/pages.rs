@@ -62,7 +62,7 @@ impl PagesState {
         query_result.ok()
     }
 
-    /// Returns true if the store responds. Concurrent calls share one check.
+    /// Returns true if the store responds, and its disk has not failed. Concurrent calls share one check.
     async fn is_alive(&self) -> bool {
         let mut last_probe = self.last_probe.lock().await;
         if let Some((at, is_alive)) = *last_probe
@@ -71,7 +71,7 @@ impl PagesState {
             return is_alive;
         }
         let is_alive = self
-            .query_drive(|drive| drive.quota().probe())
+            .query_drive(|drive| drive.quota().probe_for_writes())
             .await
             .is_some();
         *last_probe = Some((Instant::now(), is_alive));
@@ -199,7 +199,7 @@ async fn health(State(state): State<PagesState>) -> Response {
     } else {
         (
             StatusCode::SERVICE_UNAVAILABLE,
-            "the store is not responding\n",
+            "the store is not responding, or its disk has failed\n",
         )
             .into_response()
     }

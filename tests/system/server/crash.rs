@@ -136,3 +136,20 @@ fn second_server_on_a_data_directory_is_rejected() {
     assert!(server.client().ok("GET", "/healthz", &[], b"").is_success());
     server.stop();
 }
+
+#[test]
+fn a_server_whose_disk_has_failed_is_not_healthy() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let status = |method, path| {
+        let response = server.client().send(method, path, &[], b"");
+        response.expect("the server responds").status
+    };
+    assert_eq!(status("GET", "/healthz"), 200);
+
+    // The next sync of the log fails, after which the store rejects all writes.
+    std::fs::remove_dir_all(env.data_dir().join("segments")).expect("the log is removed");
+    assert_eq!(status("PUT", "/dav/home/letter"), 503);
+    assert!(support::eventually(|| status("GET", "/healthz") == 503));
+    server.kill();
+}
