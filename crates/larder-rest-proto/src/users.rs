@@ -96,6 +96,9 @@ pub struct LeavingUser {
     pub handover: Option<Handover>,
     /// The number of the user's share links that have ended.
     pub ended_links: usize,
+    /// The names of the projects in which the user's devices have published files. The server can
+    /// no longer fetch the content of those files.
+    pub published_in: Vec<String>,
 }
 
 /// A request to create a user.

@@ -18,6 +18,7 @@ use crate::records::{
 use crate::{Services, retry};
 use larder_core::{Error, ProjectNumber, Result, Role};
 use larder_rest_proto::Handover;
+use larder_store::catalog::HostedContent;
 use std::cmp::Reverse;
 
 /// The number of projects whose ownership one commit revokes. Each uses two of the
@@ -129,6 +130,35 @@ impl Services {
             "hand it to one of its members first, with `larder project transfer {} USER`",
             project.id
         )))
+    }
+
+    /// Returns the names of the shared projects in which the devices of `user` have published
+    /// files.
+    ///
+    /// # Errors
+    /// Catalog errors, except those of a single project, which must not prevent a removal.
+    pub fn projects_published_in(&self, user: &str) -> Result<Vec<String>> {
+        let tokens = self.tokens.all(user)?;
+        let devices: Vec<&str> = tokens.iter().map(|token| &*token.record.id).collect();
+
+        let mut names = Vec::new();
+        for member in self.records.memberships(user)? {
+            let project = self.records.project(member.record.project)?.record;
+            if project.is_private() || project.is_deleted() {
+                continue;
+            }
+
+            let has_files = self
+                .drives
+                .open(project.number)
+                .and_then(|drive| HostedContent::any_hosted_by(drive.catalog(), &devices));
+            match has_files {
+                Ok(true) => names.push(project.name),
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, project.id, "cannot find published files"),
+            }
+        }
+        Ok(names)
     }
 
     /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and

@@ -3859,6 +3859,11 @@ export interface components {
             handover?: components["schemas"]["Handover"] | null;
             /** @description The user's name. */
             name: string;
+            /**
+             * @description The names of the projects in which the user's devices have published files. The server can
+             *     no longer fetch the content of those files.
+             */
+            published_in: string[];
             /** @enum {string} */
             state: "active" | "disabled" | "leaving";
         };

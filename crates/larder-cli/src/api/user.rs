@@ -331,6 +331,13 @@ fn format_removed(user: &LeavingUser, successor: Option<&str>) -> String {
     if user.ended_links > 0 {
         text += &format!("Ended {}\n", links(user.ended_links as u64));
     }
+    if !user.published_in.is_empty() {
+        text += &format!(
+            "Note that {name} has published folders in {}. Their files may no longer open, so ask \
+             {name} for a copy\n",
+            escape::line(&user.published_in.join(", "))
+        );
+    }
     text
 }
 

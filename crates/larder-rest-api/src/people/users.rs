@@ -250,6 +250,7 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     }
 
     let ended_links = services.shares().count_created_by(name)?;
+    let published_in = services.projects_published_in(name)?;
     services
         .remove_user(caller, name)
         .map_err(denied_as_conflict)?;
@@ -259,6 +260,7 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
         state: AccountState::BeingRemoved,
         handover,
         ended_links,
+        published_in,
     };
     Ok(Reply::json(StatusCode::ACCEPTED, &user))
 }

@@ -106,3 +106,15 @@ fn one_user_cannot_take_all_hosting_slots() {
         ErrorKind::Denied
     );
 }
+
+#[test]
+fn a_removal_can_name_the_projects_that_depend_on_the_users_devices() -> Result<()> {
+    let (services, _) = services();
+    let [ann, bob] = users(&services, ["ann", "bob"]);
+    let [films, notes] = ["films", "notes"].map(|name| add_project(&services, &ann, name));
+    host_file(&services, &device(&services, &ann), &films)?;
+    host_file(&services, &device(&services, &bob), &notes)?;
+
+    assert_eq!(services.projects_published_in("ann")?, ["films"]);
+    Ok(())
+}

@@ -4,7 +4,7 @@
 //! Content is identified by its manifest, so it remains device-hosted in copies and earlier
 //! versions of a file.
 
-use super::{Catalog, Expect, Op, RawTable, versions};
+use super::{Catalog, Expect, Op, RawTable, records, versions};
 use larder_core::{ChunkId, Error, KeepHosted, ManifestRoot, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +108,21 @@ impl HostedContent {
     /// Returns true if the project has any device-hosted content.
     pub fn any_exists(catalog: &dyn Catalog) -> Result<bool> {
         Ok(!catalog.records_page(RawTable::Hosted, None, 1)?.is_empty())
+    }
+
+    /// Returns true if one of the `devices` hosts content of the project. Reads all records.
+    ///
+    /// # Errors
+    /// Same as [`HostedContent::read`].
+    pub fn any_hosted_by(catalog: &dyn Catalog, devices: &[&str]) -> Result<bool> {
+        for record in records(catalog, RawTable::Hosted) {
+            let (_, value) = record?;
+            let hosts = Self::decode(&value)?.hosts;
+            if hosts.iter().any(|host| devices.contains(&&*host.device)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the operation that stores this record for the content `root`.
