@@ -4,12 +4,14 @@ use super::{
     KEY, TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, get, put, warnings,
 };
 use crate::support::disk::{SmallDisk, text};
-use crate::support::server::TestEnv;
+use crate::support::server::{TestEnv, binary};
 use crate::support::world::{MIB, snapshot_tree};
 use crate::support::{eventually, is_root, missing_requirement, process, skip};
 use larder_testkit::Random;
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::Command;
 
 fn env_with_key(arguments: &[&str]) -> TestEnv {
     TestEnv::new()
@@ -422,6 +424,28 @@ fn copy_is_overdue_after_35_days_even_on_a_restored_server_or_after_a_restart() 
 }
 
 #[test]
+fn a_failed_copy_is_still_a_problem_on_the_next_server() {
+    let media = TestEnv::new();
+    let [disk, offsite] = ["usb", "offsite"].map(|name| media.path(name));
+    let copy = ["backup", "copy", text(&offsite)];
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let server = home.start();
+    fs::write(&offsite, "").expect("a file is in the way");
+    assert_ne!(home.run(&copy, TIMEOUT_SECS).code(), 0);
+    server.stop();
+
+    let next = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
+    let server = next.start_restored();
+    let is_listed = || warnings(&mut server.client()).contains(&"copy_late".into());
+    assert!(is_listed());
+
+    fs::remove_file(&offsite).expect("the file is removed");
+    next.run(&copy, TIMEOUT_SECS).ok();
+    assert!(!is_listed());
+    server.stop();
+}
+
+#[test]
 fn one_disk_of_a_rotation_hides_neither_the_failure_nor_the_age_of_the_other() {
     const DAY_S: i64 = 24 * 3600;
     if !is_root() {
@@ -468,6 +492,64 @@ fn one_disk_of_a_rotation_hides_neither_the_failure_nor_the_age_of_the_other() {
     assert_eq!([69, 71].map(is_late_after_a_copy_on_day), [false, true]);
     dismiss();
     assert!(!is_late());
+    server.stop();
+}
+
+#[test]
+fn a_restore_that_is_killed_at_any_step_serves_nothing() {
+    if let Some(reason) = missing_requirement(false, &["strace"]) {
+        return skip(&reason);
+    }
+    let media = TestEnv::new();
+    let disk = media.path("usb");
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let server = home.start();
+    put(&mut server.client(), "diary", b"private");
+    server.stop();
+
+    // Each step of a restore ends with a rename. The last step saves the backup's settings.
+    for step in 1.. {
+        let next = env_with_key(&[]);
+        let mut restore = Command::new("strace");
+        restore
+            .args(["-f", "-o", "/dev/null", "-e", "trace=/^rename", "-e"])
+            .arg(format!("inject=/^rename:signal=KILL:when={step}"))
+            .args([binary(), "up", "--no-mount", "--listen", "127.0.0.1:0"])
+            .args(["--take-over", "--restore-from", text(&disk), "--data"])
+            .arg(next.data_dir())
+            .env("HOME", next.path("home"))
+            .env("LARDER_BACKUP_KEY", KEY);
+        let killed = process::run(&mut restore, TIMEOUT_SECS);
+        let signal = killed.status.and_then(|status| status.signal());
+        assert_eq!(signal, Some(libc::SIGKILL), "{killed}");
+        let is_complete = next.data_dir().join("backup.json").exists();
+
+        // A partly restored drive does not start.
+        if let Ok(server) = next.try_start() {
+            let response = server.client().send("GET", "/dav/home/diary", &[], b"");
+            let status = response.expect("the server responds").status;
+            assert_ne!(status, 200, "the drive is open after step {step}");
+            server.kill();
+        }
+        if is_complete {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_restore_that_fails_at_once_leaves_no_trace_on_a_new_drive() {
+    let media = TestEnv::new();
+    let disk = media.path("usb");
+    env_with_key(&["--backup", text(&disk)]).start().stop();
+
+    let next = env_with_key(&[]);
+    let too_early = ["up", "--restore-from", text(&disk), "--at", "2001-01-01"];
+    let failed = next.run(&too_early, TIMEOUT_SECS);
+    assert!(failed.stderr.contains("no restore point"), "{failed}");
+
+    let server = next.start();
+    put(&mut server.client(), "letter", b"first");
     server.stop();
 }
 

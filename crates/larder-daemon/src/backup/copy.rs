@@ -1,13 +1,16 @@
-//! `larder backup copy`: updates a second copy of the backup, and remembers how old each copy is.
+//! `larder backup copy`: updates a second copy of the backup, and remembers which copies are late.
 
 use super::start::record_for;
 use crate::config::backup::Destination;
-use crate::config::backup_record::{BackupRecord, COPIES_FILE, DriveBackup, as_directory};
+use crate::config::backup_record::{
+    BackupRecord, COPIES_FILE, DriveBackup, FAILED_COPIES_FILE, as_directory,
+};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DAY_NS, Error, ErrorKind, Result};
 use larder_store::log::backup::{LogBackup, VerifyReport};
 use larder_store::log::{Disk, Throttle};
 use larder_system::time::{self, rfc3339};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -40,6 +43,15 @@ impl BackupCopy {
             None => self.url == backup.record.url,
         }
     }
+}
+
+/// A copy whose last update has failed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct FailedCopy {
+    url: String,
+    /// Tells apart the disks that are mounted at `url` in turn. `None` if no disk was recognized.
+    disk: Option<String>,
+    error: String,
 }
 
 /// The response to `larder backup copy`.
@@ -83,9 +95,31 @@ pub(crate) fn copy(
         Err(error) if error.kind() == ErrorKind::Conflict => return result,
         Err(error) => Some(error.to_string()),
     };
-    let record = opened.health_record()?;
-    record.update(|state| state.failed_copies.record(&url, disk, error.as_deref()));
-    result
+    let recorded = record_outcome(opened.data(), url, disk, error);
+    let response = result?;
+    recorded?;
+    Ok(response)
+}
+
+/// Records an attempt to copy to `disk` at `url`, which has failed if there is an `error`.
+fn record_outcome(
+    data: &Path,
+    url: String,
+    disk: Option<String>,
+    error: Option<String>,
+) -> Result<()> {
+    let before: Vec<FailedCopy> = load(data, FAILED_COPIES_FILE);
+    let mut failures = before.clone();
+    failures.retain(|failed| failed.url != url || (failed.disk.is_some() && failed.disk != disk));
+    if let Some(error) = error {
+        failures.insert(0, FailedCopy { url, disk, error });
+        failures.truncate(MAX_COPIES);
+    }
+
+    if failures == before {
+        return Ok(());
+    }
+    save(data, FAILED_COPIES_FILE, &failures)
 }
 
 /// Checks and repairs the copy at `destination`. See [`LogBackup::verify_copy`].
@@ -143,8 +177,7 @@ fn update(
 
 /// Returns the known copies of the backup, starting with the one that was updated last.
 pub fn list(data: &Path) -> Vec<BackupCopy> {
-    let bytes = std::fs::read(data.join(COPIES_FILE)).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
+    load(data, COPIES_FILE)
 }
 
 /// Records that the backup has been restarted. The copies stay listed until there is a new one, so
@@ -157,11 +190,21 @@ pub(super) fn mark_as_former(data: &Path) -> Result<()> {
     for copy in &mut copies {
         copy.is_former = true;
     }
-    save(data, &copies)
+    save(data, COPIES_FILE, &copies)
+}
+
+/// Describes each copy that has failed or is overdue.
+pub(crate) fn describe_late(opened: &OpenDrive) -> Vec<String> {
+    let failures: Vec<FailedCopy> = load(opened.data(), FAILED_COPIES_FILE);
+    let failed = failures
+        .iter()
+        .map(|failed| format!("{}: {}", failed.url, failed.error));
+    let overdue = overdue(opened).into_iter().map(|(_, text)| text);
+    failed.chain(overdue).collect()
 }
 
 /// Returns the copies that are overdue, each with a description.
-pub(crate) fn overdue(opened: &OpenDrive) -> Vec<(BackupCopy, String)> {
+fn overdue(opened: &OpenDrive) -> Vec<(BackupCopy, String)> {
     let Some((_, backup)) = opened.backup() else {
         return Vec::new();
     };
@@ -192,13 +235,16 @@ pub(crate) fn overdue(opened: &OpenDrive) -> Vec<(BackupCopy, String)> {
     overdue
 }
 
-/// Takes the overdue copies off the list. The copies themselves are left as they are.
-pub(crate) fn forget_overdue(opened: &OpenDrive) -> Result<()> {
+/// Takes the failed and the overdue copies off the list. The copies themselves are left as they are.
+pub(crate) fn forget_late(opened: &OpenDrive) -> Result<()> {
+    // The file stays, because removing it would not remove it from the backup.
+    save::<FailedCopy>(opened.data(), FAILED_COPIES_FILE, &[])?;
+
     // Without the newest copy, the next one may be overdue too.
     while let Some((forgotten, _)) = overdue(opened).pop() {
         let mut copies = list(opened.data());
         copies.retain(|copy| *copy != forgotten);
-        save(opened.data(), &copies)?;
+        save(opened.data(), COPIES_FILE, &copies)?;
     }
     Ok(())
 }
@@ -213,12 +259,18 @@ fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {
     });
     copies.insert(0, copy.clone());
     copies.truncate(MAX_COPIES);
-    save(data, &copies)
+    save(data, COPIES_FILE, &copies)
 }
 
-fn save(data: &Path, copies: &[BackupCopy]) -> Result<()> {
+/// Reads the list in the file `name`. A missing or damaged file counts as empty.
+fn load<T: DeserializeOwned>(data: &Path, name: &str) -> Vec<T> {
+    let bytes = std::fs::read(data.join(name)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+fn save<T: Serialize>(data: &Path, name: &str, copies: &[T]) -> Result<()> {
     let bytes = serde_json::to_vec_pretty(copies).expect("the copies serialize to JSON");
-    Disk::new(data.to_owned(), None).replace(COPIES_FILE, &bytes)
+    Disk::new(data.to_owned(), None).replace(name, &bytes)
 }
 
 fn is_same_place(one: &str, other: &str) -> bool {

@@ -19,6 +19,7 @@ use larder_store::log::LogDeps;
 use larder_store::log::backup::{
     self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup,
 };
+use larder_system::paths::contains_drive;
 use larder_system::time;
 use std::path::Path;
 
@@ -146,7 +147,12 @@ pub fn restore(
             .map_err(|error| error.context(&record.url))?;
     }
 
+    // Close the drive before it exists, because the process can be killed at any point.
     prepare_directory(data)?;
+    if !contains_drive(data) {
+        RestoreHold::create(data, None)?;
+    }
+
     let restore = if config.should_salvage {
         backup::salvage
     } else {
@@ -155,6 +161,10 @@ pub fn restore(
     let restored = startup::with_progress("Restoring the drive", || {
         restore(data, &deps, &backup, mode)
     });
+    if !contains_drive(data) {
+        // The restore has failed before it wrote anything, so a new drive may be created here.
+        RestoreHold::open(data, false).release()?;
+    }
     let restored = restored.map_err(|error| match error.kind() {
         // Stopping a backup removes its record but leaves the key file behind.
         ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(
@@ -171,7 +181,7 @@ pub fn restore(
         _ => error.context(&record.url),
     })?;
 
-    RestoreHold::create(data, restored.as_of)?;
+    RestoreHold::create(data, Some(restored.as_of))?;
     record.view = at.map(|at| PointInTimeView {
         asked: at.to_owned(),
         as_of: time::rfc3339(restored.as_of),

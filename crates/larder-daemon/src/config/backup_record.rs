@@ -29,10 +29,13 @@ pub const KEY_FILE: &str = "backup-key";
 const RECORD_FILE: &str = "backup.json";
 /// Name of the file that lists the second copies of the backup.
 pub(crate) const COPIES_FILE: &str = "backup-copies.json";
+/// Name of the file that lists the second copies whose last update has failed.
+pub(crate) const FAILED_COPIES_FILE: &str = "backup-failed-copies.json";
 /// Files that are backed up along with the log, so that a restored server presents the same TLS
-/// identity to its clients, and knows when a second copy is due.
-const BACKED_UP_FILES: [&str; 5] = [
+/// identity to its clients, and knows when a second copy has failed or is due.
+const BACKED_UP_FILES: [&str; 6] = [
     COPIES_FILE,
+    FAILED_COPIES_FILE,
     self_signed::CERT_FILE,
     self_signed::KEY_FILE,
     acme::CERTIFICATE_FILE,

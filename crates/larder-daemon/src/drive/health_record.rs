@@ -28,8 +28,7 @@ const FILE_BYTES: usize = 4096;
 /// How long a process may need to notice a problem again after a restart. For example, it has to
 /// attempt a backup before it knows that the backup is still failing.
 const REDISCOVERY_PERIOD: Duration = Duration::from_secs(15 * 60);
-/// The failed copies that are remembered, and the length of each text. Both must fit into the file.
-const MAX_FAILED_COPIES: usize = 3;
+/// The maximum length of an error message, which must fit into the file.
 const MAX_TEXT_CHARS: usize = 250;
 
 /// The content of the file.
@@ -48,8 +47,6 @@ pub(crate) struct HealthState {
     pub last_scrub: Option<ScrubSummary>,
     /// The segment at which a background scrub resumes if it is interrupted.
     pub scrub_segment: Option<u32>,
-    /// The second copies of the backup that have failed since an admin last dismissed that.
-    pub failed_copies: CopyFailures,
     /// Why the last restore drill has failed, until that is resolved.
     pub failed_drill: Option<DrillFailure>,
 }
@@ -77,45 +74,6 @@ impl HealthState {
             error: shorten(&error.to_string()),
             is_damage: error.kind() == ErrorKind::Corrupt,
         });
-    }
-}
-
-/// The second copies whose last attempt has failed, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CopyFailures(Vec<CopyFailure>);
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct CopyFailure {
-    url: String,
-    /// Tells apart the disks that are mounted at `url` in turn. `None` if no disk was recognized.
-    disk: Option<String>,
-    error: String,
-}
-
-impl CopyFailures {
-    /// Records an attempt to copy to `disk` at `url`, which has failed if there is an `error`.
-    pub(crate) fn record(&mut self, url: &str, disk: Option<String>, error: Option<&str>) {
-        let url = shorten(url);
-        self.0
-            .retain(|failed| failed.url != url || (failed.disk.is_some() && failed.disk != disk));
-
-        if let Some(error) = error {
-            let error = shorten(error);
-            self.0.push(CopyFailure { url, disk, error });
-        }
-        if self.0.len() > MAX_FAILED_COPIES {
-            self.0.remove(0);
-        }
-    }
-
-    /// Describes the failures, if there are any.
-    pub(crate) fn describe(&self) -> Option<String> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let describe = |failed: &CopyFailure| format!("{}: {}", failed.url, failed.error);
-        let failures: Vec<String> = self.0.iter().map(describe).collect();
-        Some(failures.join("; "))
     }
 }
 

@@ -22,8 +22,8 @@ const FILE_NAME: &str = "restored.json";
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
 struct Restored {
-    /// The time of the restore point.
-    as_of: Timestamp,
+    /// The time of the restore point. `None` until the restore has finished.
+    as_of: Option<Timestamp>,
 }
 
 /// Whether the server of a data directory is closed after a restore.
@@ -33,11 +33,11 @@ pub(crate) struct RestoreHold {
 }
 
 impl RestoreHold {
-    /// Closes the drive in `data`, which has just been restored to the time `as_of`.
+    /// Closes the drive in `data`, which is being restored, or has been restored to the time `as_of`.
     ///
     /// # Errors
     /// Disk errors.
-    pub(crate) fn create(data: &Path, as_of: Timestamp) -> Result<()> {
+    pub(crate) fn create(data: &Path, as_of: Option<Timestamp>) -> Result<()> {
         let disk = Disk::new(data.to_owned(), None);
         save_json(&disk, FILE_NAME, &Restored { as_of })
     }
@@ -63,10 +63,10 @@ impl RestoreHold {
         self.is_closed.clone()
     }
 
-    /// Returns the local time of the restore point, or `None` if the file is unreadable.
+    /// Returns the local time of the restore point, if it is known.
     pub(crate) fn restored_as_of(&self) -> Option<String> {
         let restored: Restored = serde_json::from_slice(&std::fs::read(&self.path).ok()?).ok()?;
-        Some(to_local(&rfc3339(restored.as_of)))
+        Some(to_local(&rfc3339(restored.as_of?)))
     }
 
     /// Lets clients in.

@@ -7,7 +7,7 @@
 use crate::backup::copy;
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
 use crate::drive::fill_level::{FillLevel, MIN_FREE_BYTES};
-use crate::drive::health_record::{CopyFailures, DiskErrors, HealthState};
+use crate::drive::health_record::{DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
@@ -103,14 +103,13 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
             opened.services()?.invites().remove_all()?;
             opened.restore_hold.release()?;
         }
-        ProblemCode::CopyLate => copy::forget_overdue(opened)?,
+        ProblemCode::CopyLate => copy::forget_late(opened)?,
         _ => {}
     }
     opened.health_record()?.try_update(|state| {
         state.since.remove(&code);
         match code {
             ProblemCode::DiskErrors => state.disk_errors = None,
-            ProblemCode::CopyLate => state.failed_copies = CopyFailures::default(),
             ProblemCode::NoBackup => state.is_no_backup_dismissed = true,
             _ => {}
         }
@@ -252,8 +251,7 @@ impl Checks<'_> {
             return None;
         }
 
-        let mut details = Vec::from_iter(self.state.failed_copies.describe());
-        details.extend(copy::overdue(self.opened).into_iter().map(|(_, text)| text));
+        let details = copy::describe_late(self.opened);
         if details.is_empty() {
             return None;
         }
