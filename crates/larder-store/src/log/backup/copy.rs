@@ -47,9 +47,9 @@ impl LogBackup {
     /// not it had to be sent.
     ///
     /// # Errors
-    /// `Exists` if `destination` holds something other than a copy of this backup; `NotFound` if the
-    /// backup is not complete yet; `Corrupt` if the backup has lost an object for good; `Conflict`
-    /// if a restart or another copy is running.
+    /// `Exists` if `destination` holds something other than a copy of this backup, or data that the
+    /// backup lacks; `NotFound` if the backup is not complete yet; `Corrupt` if the backup has lost
+    /// an object for good; `Conflict` if a restart or another copy is running.
     pub fn copy_to(
         &self,
         destination: Arc<dyn ObjectStore>,
@@ -157,6 +157,7 @@ impl Copier<'_> {
     /// their names, and leaves the copy at its earlier state.
     fn copy(&self, newest: &BackupManifest, throttle: Throttle<'_>) -> Result<Vec<String>> {
         let previous = self.previous_manifest()?;
+        self.check_is_earlier(previous.entries, newest.entries)?;
 
         // The markers come first, because they show which backup the other objects belong to.
         let mut lost = Vec::new();
@@ -181,6 +182,40 @@ impl Copier<'_> {
         expired.retain(|name| !needed.contains(name));
         in_parallel(&expired, |name| self.target.delete(name))?;
         Ok(Vec::new())
+    }
+
+    /// Checks that the source has everything that the copy had at its entries `copied`, so that an
+    /// update deletes nothing else than expired restore points.
+    ///
+    /// For example, disk A is a week older than disk B, and the drive is restored from A. A copy to
+    /// B would then delete the only copy of that week's files.
+    ///
+    /// # Errors
+    /// `Exists` otherwise.
+    fn check_is_earlier(&self, copied: EntryRange, newest: EntryRange) -> Result<()> {
+        if copied.epoch == NO_EPOCH {
+            return Ok(());
+        }
+
+        let mut has_other_data = copied.ends_after(&newest);
+        for epoch in copied.epoch + 1..=newest.epoch {
+            let name = primaries::marker_name(epoch);
+            if let Ok(marker) = primaries::look_up::<EpochMarker>(self.source, &name)?
+                && let Some(restored) = marker.restored_from
+            {
+                has_other_data |= restored.is_salvaged || copied.ends_after(&restored.entries);
+            }
+        }
+
+        if has_other_data {
+            let message = "it may have files that this drive has lost in a restore";
+            return Err(Error::exists(message).with_hint(
+                "for new copies, choose an empty directory or an unused prefix; to see those \
+                 files, run `larder up --restore-from COPY --at 0s --data /tmp/past --listen \
+                 127.0.0.1:4919 /tmp/then`",
+            ));
+        }
+        Ok(())
     }
 
     /// See [`LogBackup::verify_copy`].

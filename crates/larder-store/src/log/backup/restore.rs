@@ -9,7 +9,9 @@ use crate::log::backup_format::local::FETCH_MARKER;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD};
+use crate::log::backup_format::primaries::{
+    self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD, RestoredState,
+};
 use crate::log::backup_format::{
     RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name,
 };
@@ -75,7 +77,8 @@ impl Losses {
         if !names.is_empty() && !self.are_accepted {
             return Err(primaries::lost_error(names).with_hint(
                 "if the original server still runs, run `larder backup verify` there, or \
-                 `larder backup verify COPY` for a second copy; otherwise add --salvage to restore what is left",
+                 `larder backup verify COPY` for a second copy; otherwise restore another copy if you \
+                 have one, or add --salvage to restore what is left",
             ));
         }
         self.names.lock().extend(names.iter().cloned());
@@ -181,6 +184,10 @@ fn restore_with(
             token: remote.local().token,
             host: backup.host.clone(),
             is_in_cluster: false,
+            restored_from: Some(RestoredState {
+                entries: target.entries,
+                is_salvaged: !losses.names.lock().is_empty(),
+            }),
         };
         let epoch = primaries::unique_epoch(objects, last_epoch)?;
         primaries::claim(objects, last_epoch, epoch, &marker)?;

@@ -746,6 +746,7 @@ impl Uploader {
             token: remote.local().token,
             host: backup.host.clone(),
             is_in_cluster: tail.is_some(),
+            restored_from: None,
         }
     }
 

@@ -270,6 +270,11 @@ impl BackupManifest {
 }
 
 impl EntryRange {
+    /// Returns true if the last of these entries comes after the last of `other`.
+    pub(crate) fn ends_after(&self, other: &Self) -> bool {
+        (self.epoch, self.last) > (other.epoch, other.last)
+    }
+
     /// Returns the names of the entries, oldest first.
     pub(crate) fn names(&self) -> Vec<String> {
         (self.first..=self.last)

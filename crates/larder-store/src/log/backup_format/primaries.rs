@@ -17,7 +17,7 @@ use super::manifest::{self, BackupEntry, BackupManifest, EndMark, EntryRange, en
 use crate::log::format::position::LogPosition;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::Range;
 
 /// The object that records the last check of all objects. It is not a local file, because an idle
@@ -47,6 +47,25 @@ pub(crate) struct EpochMarker {
     pub host: String,
     /// True if the primary has a WAL tail.
     pub is_in_cluster: bool,
+    /// Where the primary's data came from. `None` if the primary had its own log.
+    #[serde(deserialize_with = "none_if_absent")]
+    pub restored_from: Option<RestoredState>,
+}
+
+/// The state of a backup from which a primary was restored.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct RestoredState {
+    /// The entries of that state.
+    pub entries: EntryRange,
+    /// True if the restore did without objects that the backup had lost.
+    pub is_salvaged: bool,
+}
+
+/// Decodes an optional last field, which older markers lack.
+fn none_if_absent<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<RestoredState>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or(None))
 }
 
 /// The result of [`find_newest`].

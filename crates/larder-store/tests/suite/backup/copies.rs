@@ -3,7 +3,7 @@
 use super::fixture::*;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::log::LogStore;
-use larder_store::log::backup::{AcceptedLoss, CopyReport, RestoreMode};
+use larder_store::log::backup::{AcceptedLoss, CopyReport, RestoreMode, salvage};
 use larder_testkit::objects::{MemoryObjects, Method};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -206,4 +206,63 @@ fn copy_never_overwrites_another_backup() -> Result<()> {
         assert_eq!(target.counts().puts, puts);
     }
     Ok(())
+}
+
+#[track_caller]
+fn assert_copy_is_refused(store: &LogStore, target: &MemoryObjects) {
+    let names = target.names("");
+    let error = copy(store, target).expect_err("the target has other data");
+    assert_eq!(error.kind(), ErrorKind::Exists, "{error}");
+    assert_eq!(target.names(""), names);
+}
+
+#[test]
+fn a_drive_that_was_restored_from_an_old_copy_updates_only_older_copies() -> Result<()> {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    let [oldest, restored, newest] = [0, 1, 2].map(|week| {
+        fill(&store, week..week + 1);
+        let target = MemoryObjects::new();
+        copy(&store, &target).expect("the backup is copied");
+        target
+    });
+
+    // The refusal outlasts the restore points, and a second restore.
+    let second = machine.other_machine_with(restored);
+    let store = second.restore();
+    fill(&store, 3..4);
+    flush(&store);
+    second.advance(2 * HOUR);
+    second.expire(&store)?;
+    assert_copy_is_refused(&store, &newest);
+    let store = second.other_machine().restore();
+    assert_copy_is_refused(&store, &newest);
+    assert_copy_is_refused(&store, &machine.objects);
+
+    copy(&store, &oldest)?;
+    assert_eq!(copied_files(&machine, &oldest), files(&store));
+    Ok(())
+}
+
+#[test]
+fn a_salvaged_drive_does_not_spread_its_damage_to_an_intact_copy() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    let intact = fill(&store, 0..2);
+    let target = MemoryObjects::new();
+    copy(&store, &target)?;
+
+    let last_part = machine.objects.names("log/").pop();
+    machine
+        .objects
+        .remove(&last_part.expect("the log is backed up"));
+    let next = machine.other_machine();
+    let mode = RestoreMode::TakeOver;
+    let report = salvage(&next.folder, &next.deps, &next.backup_deps(), mode)?;
+    assert!(!report.lost.is_empty());
+
+    let salvaged = next.open();
+    assert_copy_is_refused(&salvaged, &target);
+    assert_eq!(copied_files(&machine, &target), intact);
+    copy(&salvaged, &MemoryObjects::new()).map(drop)
 }
