@@ -388,6 +388,10 @@ impl ChunkStore for CapacityStore {
         self.store.check_index()
     }
 
+    fn check_writable(&self) -> Result<()> {
+        self.store.check_writable()
+    }
+
     fn sync(&self) -> Result<()> {
         self.store.sync()
     }

@@ -147,6 +147,14 @@ pub trait ChunkStore: Send + Sync {
         Ok(())
     }
 
+    /// Checks that the store accepts writes, without touching its disk.
+    ///
+    /// # Errors
+    /// `Unavailable` after a sync has failed, until the store is reopened.
+    fn check_writable(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Waits until all chunks put before this call are durable.
     ///
     /// # Errors

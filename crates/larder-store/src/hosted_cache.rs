@@ -126,6 +126,10 @@ impl ChunkStore for CachedChunks {
         self.chunks.check_index()
     }
 
+    fn check_writable(&self) -> Result<()> {
+        self.chunks.check_writable()
+    }
+
     fn sync(&self) -> Result<()> {
         self.chunks.sync()
     }

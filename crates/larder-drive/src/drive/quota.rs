@@ -242,8 +242,7 @@ impl Quota {
     /// Like [`Quota::probe`], but also fails if the store rejects writes after an error of its disk.
     pub fn probe_for_writes(&self) -> Result<()> {
         self.probe()?;
-        // The start of the log is always durable, so this neither waits nor touches the disk.
-        self.chunks.sync_to(0)
+        self.chunks.check_writable()
     }
 
     /// Returns the approximate number of bytes of content that still fit on the disk, regardless of

@@ -710,6 +710,10 @@ impl ChunkStore for LogStore {
         self.engine.appender.check_in_place()
     }
 
+    fn check_writable(&self) -> Result<()> {
+        self.engine.appender.lock().map(drop)
+    }
+
     fn sync(&self) -> Result<()> {
         self.engine
             .appender

@@ -135,6 +135,10 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         self.shared().check_index()
     }
 
+    fn check_writable(&self) -> Result<()> {
+        self.shared().check_writable()
+    }
+
     fn sync(&self) -> Result<()> {
         self.shared().sync()
     }

@@ -94,6 +94,10 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
         self.inner.check_index()
     }
 
+    fn check_writable(&self) -> Result<()> {
+        self.inner.check_writable()
+    }
+
     fn sync(&self) -> Result<()> {
         self.faults.check(StoreCall::Sync)?;
         self.inner.sync()
