@@ -8,6 +8,7 @@
 //! retention period after a manifest has last needed it, so only old restore points can vanish.
 
 use super::restore::require_complete;
+use super::uploader::BackupContext;
 use super::{BackupRole, LogBackup, VerifyReport};
 use crate::log::backup_format::manifest::{
     self, BackupEntry, BackupManifest, EntryRange, PendingObjects,
@@ -37,6 +38,7 @@ pub struct CopyReport {
 }
 
 struct Copier<'a> {
+    context: &'a BackupContext,
     source: &'a EncryptedObjects,
     target: &'a EncryptedObjects,
 }
@@ -60,6 +62,7 @@ impl LogBackup {
         let source = &context.remote.objects;
         let target = source.with_store(destination);
         let copier = Copier {
+            context,
             source,
             target: &target,
         };
@@ -110,9 +113,14 @@ impl LogBackup {
         throttle: Throttle<'_>,
     ) -> Result<VerifyReport> {
         let _exclusive = self.lock_exclusive()?;
-        let source = &self.context.remote.objects;
-        let target = &source.with_store(destination);
-        Copier { source, target }.verify(throttle)
+        let context = &self.context;
+        let source = &context.remote.objects;
+        let copier = Copier {
+            context,
+            source,
+            target: &source.with_store(destination),
+        };
+        copier.verify(throttle)
     }
 }
 
@@ -157,7 +165,7 @@ impl Copier<'_> {
     /// their names, and leaves the copy at its earlier state.
     fn copy(&self, newest: &BackupManifest, throttle: Throttle<'_>) -> Result<Vec<String>> {
         let previous = self.previous_manifest()?;
-        self.check_is_earlier(previous.entries, newest.entries)?;
+        self.check_is_earlier(&previous, newest)?;
 
         // The markers come first, because they show which backup the other objects belong to.
         let mut lost = Vec::new();
@@ -184,30 +192,35 @@ impl Copier<'_> {
         Ok(Vec::new())
     }
 
-    /// Checks that the source has everything that the copy had at its entries `copied`, so that an
-    /// update deletes nothing else than expired restore points.
+    /// Checks that an update from `copied` to `newest` would delete only expired restore points.
     ///
     /// For example, disk A is a week older than disk B, and the drive is restored from A. A copy to
-    /// B would then delete the only copy of that week's files.
+    /// B would then delete the only record of that week's files.
     ///
     /// # Errors
     /// `Exists` otherwise.
-    fn check_is_earlier(&self, copied: EntryRange, newest: EntryRange) -> Result<()> {
-        if copied.epoch == NO_EPOCH {
+    fn check_is_earlier(&self, copied: &BackupManifest, newest: &BackupManifest) -> Result<()> {
+        if copied.entries.epoch == NO_EPOCH {
             return Ok(());
         }
 
-        let mut has_other_data = copied.ends_after(&newest);
-        for epoch in copied.epoch + 1..=newest.epoch {
+        let mut is_ahead = copied.entries.ends_after(&newest.entries);
+        let mut is_salvaged = false;
+        for epoch in copied.entries.epoch + 1..=newest.entries.epoch {
             let name = primaries::marker_name(epoch);
             if let Ok(marker) = primaries::look_up::<EpochMarker>(self.source, &name)?
-                && let Some(restored) = marker.restored_from
+                && let Some(start) = marker.start
             {
-                has_other_data |= restored.is_salvaged || copied.ends_after(&restored.entries);
+                is_ahead |= copied.entries.ends_after(&start.entries);
+                is_salvaged |= start.is_salvaged;
             }
         }
 
-        if has_other_data {
+        // The drive may have the later changes in its log, for example if only the backup's disk
+        // was swapped for an older clone.
+        let has_lost_changes =
+            is_ahead && self.context.end_mark(copied.end.position)? != Some(copied.end);
+        if has_lost_changes || is_salvaged {
             let message = "it may have files that this drive has lost in a restore";
             return Err(Error::exists(message).with_hint(
                 "for new copies, choose an empty directory or an unused prefix; to see those \

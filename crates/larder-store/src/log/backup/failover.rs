@@ -7,7 +7,7 @@ use super::deps::BackupDeps;
 use super::restore::{self, has_drive, require_complete};
 use crate::log::backup_format::manifest::BackupManifest;
 use crate::log::backup_format::primaries::{
-    self, EpochMarker, NO_EPOCH, NO_LOOKAHEAD, Newest, RestoredState,
+    self, EpochMarker, EpochStart, NO_EPOCH, NO_LOOKAHEAD, Newest,
 };
 use crate::log::backup_format::{RemoteLog, TailStore, row_name};
 use crate::log::disk::Disk;
@@ -155,28 +155,22 @@ pub(super) fn prepare_failover(
     // Update the directory before writing the epoch marker. If the update came second and failed,
     // the marker would make a stale directory look like the last primary's, and would fence a
     // server that has continued the backup without the database.
-    let restored_from = if keeps_local_data {
+    if keeps_local_data {
         // An empty update saves the local state, so the token is durable before a marker uses it.
         remote.update(|_| {})?;
-        None
     } else {
-        let manifest = require_complete(previous.clone())?;
-        replace_local_data(remote, deps, &manifest, tail)?;
-        Some(RestoredState {
-            entries: manifest.entries,
-            is_salvaged: false,
-        })
-    };
+        replace_local_data(remote, deps, &require_complete(previous.clone())?, tail)?;
+    }
+    let previous_entries = previous.as_ref().map(|previous| previous.entries);
     let marker = EpochMarker {
         token: remote.local().token,
         host: backup.host.clone(),
         is_in_cluster: true,
-        restored_from,
+        start: previous_entries.map(EpochStart::at),
     };
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
 
     // The former primary may have stored more entries before the claim fenced it.
-    let previous_entries = previous.as_ref().map(|previous| previous.entries);
     let newest = if can_repair {
         primaries::find_newest(objects, tail.epoch(), previous, NO_LOOKAHEAD)?.manifest
     } else {

@@ -10,7 +10,7 @@ use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
 use crate::log::backup_format::primaries::{
-    self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD, RestoredState,
+    self, EpochMarker, EpochStart, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD,
 };
 use crate::log::backup_format::{
     RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name,
@@ -184,7 +184,7 @@ fn restore_with(
             token: remote.local().token,
             host: backup.host.clone(),
             is_in_cluster: false,
-            restored_from: Some(RestoredState {
+            start: Some(EpochStart {
                 entries: target.entries,
                 is_salvaged: !losses.names.lock().is_empty(),
             }),

@@ -13,7 +13,7 @@ use crate::log::backup_format::manifest::{
     self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
 use crate::log::backup_format::primaries::{
-    self, EpochMarker, LAST_CHECK, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD,
+    self, EpochMarker, EpochStart, LAST_CHECK, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD,
 };
 use crate::log::backup_format::{Deltas, RemoteLog, TailStore, ensure_segment_header, in_parallel};
 use crate::log::end_marks;
@@ -273,7 +273,7 @@ impl BackupContext {
 
     /// Returns the end mark of the local log at `position`, or `None` if the log is shorter than
     /// that.
-    fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
+    pub(super) fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
         let end_mark = end_marks::end_mark(&self.remote.disk, position)?;
         if position > self.engine.appender.end() {
             return Ok(None);
@@ -703,7 +703,7 @@ impl Uploader {
         // Check that this directory may continue the backup before writing the epoch marker, and
         // not only afterwards, so that a stale clone of a data directory cannot fence the original.
         self.connect()?;
-        let next = self.claim_next_epoch()?;
+        let next = self.claim_next_epoch(self.draft.manifest.entries)?;
         self.adopt_newest(Some(self.draft.manifest.clone()), next)
     }
 
@@ -720,17 +720,22 @@ impl Uploader {
             ));
         }
         self.last_epoch = last_epoch;
-        let next = self.claim_next_epoch()?;
+        let next = self.claim_next_epoch(own.entries)?;
         self.pending_entry = None;
         self.left_to_prune = 0;
         self.needs_full_manifest = true;
         self.adopt(Some(own), next)
     }
 
-    fn claim_next_epoch(&mut self) -> Result<u32> {
+    /// Claims an epoch that continues from the last of `entries`.
+    fn claim_next_epoch(&mut self, entries: EntryRange) -> Result<u32> {
+        let marker = EpochMarker {
+            start: Some(EpochStart::at(entries)),
+            ..self.marker()
+        };
         let objects = &self.context.remote.objects;
         let next = primaries::unique_epoch(objects, self.last_epoch)?;
-        primaries::claim(objects, self.last_epoch, next, &self.marker())?;
+        primaries::claim(objects, self.last_epoch, next, &marker)?;
         self.last_epoch = next;
         Ok(next)
     }
@@ -746,7 +751,7 @@ impl Uploader {
             token: remote.local().token,
             host: backup.host.clone(),
             is_in_cluster: tail.is_some(),
-            restored_from: None,
+            start: None,
         }
     }
 

@@ -47,24 +47,34 @@ pub(crate) struct EpochMarker {
     pub host: String,
     /// True if the primary has a WAL tail.
     pub is_in_cluster: bool,
-    /// Where the primary's data came from. `None` if the primary had its own log.
+    /// The state from which the primary continued. `None` if the marker replaces a lost one.
     #[serde(deserialize_with = "none_if_absent")]
-    pub restored_from: Option<RestoredState>,
+    pub start: Option<EpochStart>,
 }
 
-/// The state of a backup from which a primary was restored.
+/// The state of a backup from which a new primary continues.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct RestoredState {
+pub(crate) struct EpochStart {
     /// The entries of that state.
     pub entries: EntryRange,
-    /// True if the restore did without objects that the backup had lost.
+    /// True if a restore did without objects that the backup had lost.
     pub is_salvaged: bool,
+}
+
+impl EpochStart {
+    /// Returns the start of a primary that has everything up to the last of `entries`.
+    pub(crate) fn at(entries: EntryRange) -> Self {
+        Self {
+            entries,
+            is_salvaged: false,
+        }
+    }
 }
 
 /// Decodes an optional last field, which older markers lack.
 fn none_if_absent<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> std::result::Result<Option<RestoredState>, D::Error> {
+) -> std::result::Result<Option<EpochStart>, D::Error> {
     Ok(Option::deserialize(deserializer).unwrap_or(None))
 }
 

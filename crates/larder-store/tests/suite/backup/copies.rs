@@ -266,3 +266,43 @@ fn a_salvaged_drive_does_not_spread_its_damage_to_an_intact_copy() -> Result<()>
     assert_eq!(copied_files(&machine, &target), intact);
     copy(&salvaged, &MemoryObjects::new()).map(drop)
 }
+
+#[test]
+fn reclaiming_the_backup_keeps_the_other_servers_copy() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..2);
+    let own = MemoryObjects::new();
+    copy(&store, &own)?;
+
+    let other_store = machine.other_machine().restore();
+    fill(&other_store, 2..4);
+    let others = MemoryObjects::new();
+    copy(&other_store, &others)?;
+    drop(other_store);
+
+    backup(&store).reclaim()?;
+    assert_copy_is_refused(&store, &others);
+    copy(&store, &own).map(drop)
+}
+
+#[test]
+fn copy_continues_after_the_backup_was_swapped_for_an_older_clone() -> Result<()> {
+    let mut machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..2);
+    flush(&store);
+    let clone = machine.objects.snapshot();
+    fill(&store, 2..4);
+    let target = MemoryObjects::new();
+    copy(&store, &target)?;
+    store.close()?;
+    drop(store);
+
+    machine.objects = clone;
+    let store = machine.open();
+    fill(&store, 4..6);
+    copy(&store, &target)?;
+    assert_eq!(copied_files(&machine, &target), files(&store));
+    Ok(())
+}
