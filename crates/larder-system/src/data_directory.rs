@@ -14,10 +14,12 @@ use std::path::Path;
 
 /// Name of the file in a device's data directory that identifies its server.
 pub const ORIGIN_FILE: &str = "origin.json";
+/// Name of the file that keeps a restored server closed to its clients.
+pub const RESTORED_FILE: &str = "restored.json";
 /// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
-/// of a new file system, the origin file, and the lock file of the process that is creating the
+/// of a new file system, the two files above, and the lock file of the process that is creating the
 /// drive.
-const IGNORED_ENTRIES: [&str; 3] = ["lost+found", ORIGIN_FILE, "lock"];
+const IGNORED_ENTRIES: [&str; 4] = ["lost+found", ORIGIN_FILE, RESTORED_FILE, "lock"];
 
 /// Returns true if `data` is the data directory of a device, which mirrors a server's projects.
 pub fn is_device(data: &Path) -> bool {

@@ -138,8 +138,10 @@ fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> 
     }
 }
 
+/// The file that a restore writes last, when the drive in a data directory is complete.
+pub const SUPERBLOCK_FILE: &str = "superblock";
 /// Entries whose presence indicates that a data directory contains a drive.
-pub const DRIVE_ENTRIES: [&str; 2] = ["superblock", "segments"];
+pub const DRIVE_ENTRIES: [&str; 2] = [SUPERBLOCK_FILE, "segments"];
 
 /// Returns true if `data` contains a drive, even if its superblock is missing.
 pub fn contains_drive(data: &Path) -> bool {

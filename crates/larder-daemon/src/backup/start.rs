@@ -19,7 +19,7 @@ use larder_store::log::LogDeps;
 use larder_store::log::backup::{
     self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup,
 };
-use larder_system::paths::contains_drive;
+use larder_system::paths::SUPERBLOCK_FILE;
 use larder_system::time;
 use std::path::Path;
 
@@ -147,9 +147,9 @@ pub fn restore(
             .map_err(|error| error.context(&record.url))?;
     }
 
-    // Close the drive before it exists, because the process can be killed at any point.
+    // Close the drive before it is complete, because the process can be killed at any point.
     prepare_directory(data)?;
-    if !contains_drive(data) {
+    if !data.join(SUPERBLOCK_FILE).exists() {
         RestoreHold::create(data, None)?;
     }
 
@@ -161,10 +161,6 @@ pub fn restore(
     let restored = startup::with_progress("Restoring the drive", || {
         restore(data, &deps, &backup, mode)
     });
-    if !contains_drive(data) {
-        // The restore has failed before it wrote anything, so a new drive may be created here.
-        RestoreHold::open(data, false).release()?;
-    }
     let restored = restored.map_err(|error| match error.kind() {
         // Stopping a backup removes its record but leaves the key file behind.
         ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(

@@ -90,6 +90,7 @@ impl OpenDrive {
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
         prepare_directory(data)?;
+        RestoreHold::remove_unused(data)?;
         if primary_lease(settings).is_none() {
             instance_lock::check_standalone(data)?;
         }

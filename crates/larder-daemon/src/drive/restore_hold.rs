@@ -10,14 +10,14 @@
 use larder_client::save_json;
 use larder_core::{Error, Result, Timestamp, existing};
 use larder_store::log::Disk;
+use larder_system::data_directory::RESTORED_FILE;
+use larder_system::paths::contains_drive;
 use larder_system::time::{rfc3339, to_local};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-const FILE_NAME: &str = "restored.json";
 
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
@@ -39,13 +39,26 @@ impl RestoreHold {
     /// Disk errors.
     pub(crate) fn create(data: &Path, as_of: Option<Timestamp>) -> Result<()> {
         let disk = Disk::new(data.to_owned(), None);
-        save_json(&disk, FILE_NAME, &Restored { as_of })
+        save_json(&disk, RESTORED_FILE, &Restored { as_of })
+    }
+
+    /// Removes the hold of a restore that ended before it wrote any of the drive, so that the hold
+    /// does not close a new drive.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub(crate) fn remove_unused(data: &Path) -> Result<()> {
+        let hold = Self::open(data, false);
+        if hold.is_closed() && !contains_drive(data) {
+            hold.release()?;
+        }
+        Ok(())
     }
 
     /// Reads the state of the drive in `data`. A view of a restore point is open, because it is
     /// temporary. It closes if it is ever started as the real drive.
     pub(crate) fn open(data: &Path, is_view: bool) -> Self {
-        let path = data.join(FILE_NAME);
+        let path = data.join(RESTORED_FILE);
         let is_closed = !is_view && path.try_exists().unwrap_or(true);
         Self {
             path,
