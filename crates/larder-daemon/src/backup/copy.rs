@@ -95,10 +95,10 @@ pub(crate) fn copy(
         Err(error) if error.kind() == ErrorKind::Conflict => return result,
         Err(error) => Some(error.to_string()),
     };
-    let recorded = record_outcome(opened.data(), url, disk, error);
-    let response = result?;
-    recorded?;
-    Ok(response)
+    if let Err(error) = record_outcome(opened.data(), url, disk, error) {
+        tracing::warn!(%error, "cannot record the outcome of the copy");
+    }
+    result
 }
 
 /// Records an attempt to copy to `disk` at `url`, which has failed if there is an `error`.
@@ -238,7 +238,9 @@ fn overdue(opened: &OpenDrive) -> Vec<(BackupCopy, String)> {
 /// Takes the failed and the overdue copies off the list. The copies themselves are left as they are.
 pub(crate) fn forget_late(opened: &OpenDrive) -> Result<()> {
     // The file stays, because removing it would not remove it from the backup.
-    save::<FailedCopy>(opened.data(), FAILED_COPIES_FILE, &[])?;
+    if opened.data().join(FAILED_COPIES_FILE).exists() {
+        save::<FailedCopy>(opened.data(), FAILED_COPIES_FILE, &[])?;
+    }
 
     // Without the newest copy, the next one may be overdue too.
     while let Some((forgotten, _)) = overdue(opened).pop() {
