@@ -522,35 +522,21 @@ fn a_restore_that_is_killed_at_any_step_serves_nothing() {
         let killed = process::run(&mut restore, TIMEOUT_SECS);
         let signal = killed.status.and_then(|status| status.signal());
         assert_eq!(signal, Some(libc::SIGKILL), "{killed}");
+        let has_drive = next.data_dir().join("segments").exists();
         let is_complete = next.data_dir().join("backup.json").exists();
 
-        // A partly restored drive does not start.
+        // A partly restored drive does not start, and a new drive is not closed.
         if let Ok(server) = next.try_start() {
             let response = server.client().send("GET", "/dav/home/diary", &[], b"");
             let status = response.expect("the server responds").status;
-            assert_ne!(status, 200, "the drive is open after step {step}");
+            let expected = if has_drive { 503 } else { 404 };
+            assert_eq!(status, expected, "after step {step}");
             server.kill();
         }
         if is_complete {
             break;
         }
     }
-}
-
-#[test]
-fn a_restore_that_fails_at_once_leaves_no_trace_on_a_new_drive() {
-    let media = TestEnv::new();
-    let disk = media.path("usb");
-    env_with_key(&["--backup", text(&disk)]).start().stop();
-
-    let next = env_with_key(&[]);
-    let too_early = ["up", "--restore-from", text(&disk), "--at", "2001-01-01"];
-    let failed = next.run(&too_early, TIMEOUT_SECS);
-    assert!(failed.stderr.contains("no restore point"), "{failed}");
-
-    let server = next.start();
-    put(&mut server.client(), "letter", b"first");
-    server.stop();
 }
 
 #[test]

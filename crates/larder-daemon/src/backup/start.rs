@@ -161,6 +161,9 @@ pub fn restore(
     let restored = startup::with_progress("Restoring the drive", || {
         restore(data, &deps, &backup, mode)
     });
+    if let Err(error) = RestoreHold::remove_unused(data) {
+        tracing::debug!(%error, "cannot clean up after a failed restore");
+    }
     let restored = restored.map_err(|error| match error.kind() {
         // Stopping a backup removes its record but leaves the key file behind.
         ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(
