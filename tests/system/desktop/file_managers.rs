@@ -192,6 +192,10 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     desktop.sh("larder limit --down off");
     choose("Resume transfer");
     wait_for_both("available");
+    if matches!(program, "caja" | "nemo") {
+        // These rebuild an open menu when they hear of the new state, which moves its items.
+        wait_for_emblems(&desktop, "pinned", 2);
+    }
     choose("Free up space");
     wait_for_both("online-only");
 

@@ -8,6 +8,7 @@ use crate::support::world::World;
 use crate::support::{eventually, missing_requirement, skip};
 use serde_json::Value;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -342,9 +343,14 @@ fn the_link_of_a_trashed_file_does_not_serve_the_next_file_with_its_name() {
 fn emptying_the_trash_spares_a_folder_that_was_restored_elsewhere() {
     let Some(world) = start_world() else { return };
     let server = &world.server_env;
+    let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
+    let original = inode(&doc(server, "album/b.txt"));
     trash(server, &doc(server, "album"));
+
+    // For a moment, the kernel still shows the original file instead of the trash's item.
     let trashed_file = in_trash(server, "files/album/b.txt");
-    assert!(trashed_file.exists());
+    let is_item_shown = || inode(&trashed_file).is_some_and(|found| Some(found) != original);
+    assert!(eventually(is_item_shown));
 
     restore_all_deleted(&world);
     fs::remove_file(trashed_file).expect("the stale item is removed");
