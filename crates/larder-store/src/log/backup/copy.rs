@@ -13,7 +13,7 @@ use super::{BackupRole, LogBackup, VerifyReport};
 use crate::log::backup_format::manifest::{
     self, BackupEntry, BackupManifest, EntryRange, PendingObjects,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH};
+use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH, Newest};
 use crate::log::backup_format::{CheckDepth, EncryptedObjects, Loss, ObjectStore, in_parallel};
 use crate::log::maintenance::access::Throttle;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
@@ -164,8 +164,9 @@ impl Copier<'_> {
     /// Updates the copy to `newest`. If the source has lost objects that `newest` needs, returns
     /// their names, and leaves the copy at its earlier state.
     fn copy(&self, newest: &BackupManifest, throttle: Throttle<'_>) -> Result<Vec<String>> {
-        let previous = self.previous_manifest()?;
-        self.check_is_earlier(&previous, newest)?;
+        let copied = self.find_copied()?;
+        self.check_is_earlier(&copied, newest)?;
+        let previous = copied.manifest.unwrap_or_default();
 
         // The markers come first, because they show which backup the other objects belong to.
         let mut lost = Vec::new();
@@ -199,27 +200,29 @@ impl Copier<'_> {
     ///
     /// # Errors
     /// `Exists` otherwise.
-    fn check_is_earlier(&self, copied: &BackupManifest, newest: &BackupManifest) -> Result<()> {
-        if copied.entries.epoch == NO_EPOCH {
+    fn check_is_earlier(&self, copied: &Newest, newest: &BackupManifest) -> Result<()> {
+        let readable = copied.manifest.as_ref();
+        let ends = readable.map(|manifest| manifest.end).into_iter();
+        let Some(end) = ends.chain(copied.end).max_by_key(|end| end.position) else {
             return Ok(());
-        }
+        };
 
-        let mut is_ahead = copied.entries.ends_after(&newest.entries);
+        let entries = readable.map_or_else(EntryRange::default, |manifest| manifest.entries);
+        let mut may_be_ahead = entries.ends_after(&newest.entries);
         let mut is_salvaged = false;
-        for epoch in copied.entries.epoch + 1..=newest.entries.epoch {
+        for epoch in entries.epoch + 1..=newest.entries.epoch {
             let name = primaries::marker_name(epoch);
-            if let Ok(marker) = primaries::look_up::<EpochMarker>(self.source, &name)?
-                && let Some(start) = marker.start
-            {
-                is_ahead |= copied.entries.ends_after(&start.entries);
-                is_salvaged |= start.is_salvaged;
-            }
+            let marker = primaries::look_up::<EpochMarker>(self.source, &name)?;
+            let start = marker.ok().and_then(|marker| marker.start);
+            // Without the marker or the copy's last entries, only the log can tell.
+            may_be_ahead |= !copied.lost.is_empty()
+                || start.is_none_or(|start| entries.ends_after(&start.entries));
+            is_salvaged |= start.is_some_and(|start| start.is_salvaged);
         }
 
         // The drive may have the later changes in its log, for example if only the backup's disk
         // was swapped for an older clone.
-        let has_lost_changes =
-            is_ahead && self.context.end_mark(copied.end.position)? != Some(copied.end);
+        let has_lost_changes = may_be_ahead && self.context.end_mark(end.position)? != Some(end);
         if has_lost_changes || is_salvaged {
             let message = "it may have files that this drive has lost in a restore";
             return Err(Error::exists(message).with_hint(
@@ -279,16 +282,15 @@ impl Copier<'_> {
         Ok(report)
     }
 
-    /// Returns the newest manifest in the copy, which is empty if there is none.
+    /// Returns the newest state of the copy, which has no manifest if the target is empty.
     ///
     /// # Errors
     /// `Exists` if the target is not a copy of the source.
-    fn previous_manifest(&self) -> Result<BackupManifest> {
+    fn find_copied(&self) -> Result<Newest> {
         let Some(epoch) = self.last_epoch()? else {
-            return Ok(BackupManifest::default());
+            return Ok(Newest::default());
         };
-        let newest = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?;
-        Ok(newest.manifest.unwrap_or_default())
+        primaries::find_newest(self.target, epoch, None, MAX_DELTAS)
     }
 
     /// Returns the last epoch in the copy, or `None` if the target is empty.

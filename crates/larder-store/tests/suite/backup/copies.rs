@@ -245,6 +245,35 @@ fn a_drive_that_was_restored_from_an_old_copy_updates_only_older_copies() -> Res
 }
 
 #[test]
+fn damage_to_one_object_does_not_hide_that_a_copy_is_newer() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    let [older, newer] = [0, 1].map(|week| {
+        fill(&store, week..week + 1);
+        let target = MemoryObjects::new();
+        copy(&store, &target).expect("the backup is copied");
+        target
+    });
+    let unchanged = older.snapshot();
+    let second = machine.other_machine_with(older);
+    let store = second.restore();
+    flush(&store);
+
+    for name in newer.names("") {
+        let damaged = newer.snapshot();
+        damaged.remove(&name);
+        assert_copy_is_refused(&store, &damaged);
+    }
+
+    // The restore wrote the first marker that the copies lack.
+    let markers = second.objects.names("owner/");
+    second.objects.remove(&markers[newer.names("owner/").len()]);
+    backup(&store).verify(&mut |_| ())?;
+    assert_copy_is_refused(&store, &newer);
+    copy(&store, &unchanged).map(drop)
+}
+
+#[test]
 fn a_salvaged_drive_does_not_spread_its_damage_to_an_intact_copy() -> Result<()> {
     let machine = Machine::new();
     let store = machine.open();
