@@ -62,7 +62,8 @@ impl PagesState {
         query_result.ok()
     }
 
-    /// Returns true if the store responds, and its disk has not failed. Concurrent calls share one check.
+    /// Returns true if the store responds, and its disk has not failed. Concurrent calls share one
+    /// check.
     async fn is_alive(&self) -> bool {
         let mut last_probe = self.last_probe.lock().await;
         if let Some((at, is_alive)) = *last_probe

@@ -33,7 +33,8 @@ pub(crate) struct RestoreHold {
 }
 
 impl RestoreHold {
-    /// Closes the drive in `data`, which is being restored, or has been restored to the time `as_of`.
+    /// Closes the drive in `data`, which is being restored, or has been restored to the time
+    /// `as_of`.
     ///
     /// # Errors
     /// Disk errors.
