@@ -105,7 +105,7 @@ impl SharedTime {
         (accepted_time, ahead)
     }
 
-    /// Trusts the clock, however far off it is, and persists the result.
+    /// Trusts the clock, however far off it is, and persists the result if the disk has room.
     pub(super) fn accept_clock(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.known_time = KnownTime {
@@ -117,7 +117,13 @@ impl SharedTime {
         self.confirmed_ns
             .store(state.known_time.jumped_ns, Ordering::Relaxed);
         drop(state);
-        self.store()
+
+        match self.store() {
+            // The user may have accepted the clock in order to free space. The value remains in
+            // memory, and the next purge stores it.
+            Err(error) if error.kind().is_full() => Ok(()),
+            stored => stored,
+        }
     }
 
     /// Stores known time, unless the stored value is from this boot and less than an hour old.

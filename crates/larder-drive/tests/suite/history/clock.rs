@@ -308,10 +308,8 @@ fn a_reopened_drive_accepts_the_clock_up_to_a_bound() {
     assert!(reopened_after(14 + 14 + 14).count > 0);
 }
 
-#[test]
-fn slow_clock_is_recorded_before_the_commit() {
-    let clock = Clock::manual(Timestamp(1000 * DAY * SECOND));
-    let faults = Faults::default();
+/// Opens a drive whose catalog fails as `faults` say.
+fn open_faulty(clock: &Clock, faults: &Faults) -> Arc<Drive> {
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::<MemoryChunks>::default();
@@ -321,7 +319,30 @@ fn slow_clock_is_recorded_before_the_commit() {
         clock: clock.clone(),
         random: |bytes| bytes.fill(7),
     };
-    let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
+    Drive::open(deps, DriveSettings::default()).expect("drive opens")
+}
+
+#[test]
+fn a_clock_can_be_accepted_while_the_disk_is_full() {
+    let clock = Clock::manual(Timestamp(1000 * DAY * SECOND));
+    let faults = Faults::default();
+    let drive = open_faulty(&clock, &faults);
+    let retention = drive.retention();
+    retention.record_time().expect("time was recorded");
+    clock.jump(400 * DAY * SECOND);
+
+    faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
+    retention.accept_clock().expect("clock was accepted");
+
+    let purged = retention.purge_history().expect("the history is purged");
+    assert_eq!(purged.clock_ahead, None);
+}
+
+#[test]
+fn slow_clock_is_recorded_before_the_commit() {
+    let clock = Clock::manual(Timestamp(1000 * DAY * SECOND));
+    let faults = Faults::default();
+    let drive = open_faulty(&clock, &faults);
     clock.jump(-2 * DAY * SECOND);
     faults.fail(StoreCall::Commit, 1, 1, ErrorKind::NoSpace);
     let name = Name::new("folder").expect("the name is valid");
