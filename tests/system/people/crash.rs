@@ -195,7 +195,7 @@ fn expected_role(ops_done: u64) -> Value {
 }
 
 /// Cycles through four steps: the owner creates an invitation that two users can use, anna accepts
-/// it, the owner removes her, and the owner revokes the invitation.
+/// it, the owner revokes the invitation, and the owner removes her.
 fn invite(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
     let path = "/api/projects/invited/invites";
     let key = format!("invitation-{}", number / 4);
@@ -212,15 +212,15 @@ fn invite(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
                 b"",
             )
         }
-        2 => clients
-            .owner
-            .send("DELETE", "/api/projects/invited/members/anna", &[], b""),
-        _ => {
+        2 => {
             let id = clients.create_and_get_field(path, &key, &body, "id")?;
             clients
                 .owner
                 .send("DELETE", &format!("{path}/{id}"), &[], b"")
         }
+        _ => clients
+            .owner
+            .send("DELETE", "/api/projects/invited/members/anna", &[], b""),
     }
 }
 
@@ -238,7 +238,7 @@ fn expected_invitations(ops_done: u64) -> Value {
         0 => json!([[], ["admin"]]),
         1 => json!([["2"], ["admin"]]),
         2 => json!([["1"], ["admin", "anna"]]),
-        _ => json!([["1"], ["admin"]]),
+        _ => json!([[], ["admin", "anna"]]),
     }
 }
 

@@ -85,6 +85,14 @@ impl Sharing {
         let path = "/api/projects/home/files/shared/2026/film?meta";
         serde_json::from_slice(&self.read(path)).expect("the content is valid JSON")
     }
+
+    /// Waits until the video is listed, and the server knows that its host is online.
+    #[track_caller]
+    fn wait_for_host(&self) {
+        assert!(eventually(|| self.has_file(VIDEO)));
+        let is_online = || self.video_meta()["held_by"][0]["online"] == true;
+        assert!(eventually(is_online), "{}", self.video_meta());
+    }
 }
 
 /// Returns the total size of all files below `folder`.
@@ -211,7 +219,7 @@ fn members_read_a_published_folder_from_its_owner() {
 fn read_survives_a_host_crash_and_pause() {
     let sharing = Sharing::with_video(8 << 20);
     let publisher = sharing.publish();
-    assert!(eventually(|| sharing.has_file(VIDEO)));
+    sharing.wait_for_host();
     // Limit the rate, so that most of the video is still unsent after its first bytes arrive.
     sharing.owner.run(&["limit", "--up", "2MiB/s"], 60).ok();
     let (mut stream, _) = sharing.server.client().open(&format!("GET {VIDEO}"), "");
@@ -337,9 +345,8 @@ fn folders_are_published_with_their_permissions() {
 fn readers_learn_that_the_owner_has_paused() {
     let sharing = Sharing::with_video(1000);
     let _publisher = sharing.publish();
-    assert!(eventually(|| sharing.has_file(VIDEO)));
+    sharing.wait_for_host();
     let is_online = || sharing.video_meta()["held_by"][0]["online"] == true;
-    assert!(eventually(is_online), "{}", sharing.video_meta());
     sharing.owner.run(&["pause"], 60).ok();
     assert!(
         eventually(|| !is_online()),
@@ -437,11 +444,15 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
 fn an_owner_sends_no_faster_than_its_limit() {
     let sharing = Sharing::with_video(8 << 20);
     let _publisher = sharing.publish();
-    assert!(eventually(|| sharing.has_file(VIDEO)));
+    sharing.wait_for_host();
     sharing.owner.run(&["limit", "--up", "4MiB/s"], 60).ok();
     let read = Transfer::measure(|| {
         let video = sharing.read(VIDEO);
-        assert!(video == sharing.video);
+        assert!(
+            video == sharing.video,
+            "{:.200}",
+            String::from_utf8_lossy(&video)
+        );
         video.len()
     });
     // A chunk counts against the limit only after it is sent, so up to 1 MiB arrives early.
