@@ -663,6 +663,32 @@ fn an_offline_device_can_move_a_file_and_move_it_back() {
 }
 
 #[test]
+fn an_offline_device_can_swap_files_between_projects() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    household.put("home/plan", "north");
+    household.put("photos/plan", "east");
+    let laptop = &household.laptop;
+    laptop.run(&["pause"]).ok();
+    for (path, content) in [("home/plan", "south"), ("photos/plan", "west")] {
+        fs::write(laptop.file(path), content).expect("the file is written");
+    }
+    laptop.mv("home/plan", "photos/aside");
+    laptop.mv("photos/plan", "home");
+    laptop.mv("photos/aside", "photos/plan");
+
+    laptop.run(&["resume"]).ok();
+    laptop.run(&["push", "--wait"]).ok();
+    household.assert_files(&[
+        ("home/plan", Some("west")),
+        ("photos/plan", Some("south")),
+        ("photos/aside", None),
+    ]);
+    household.shut_down();
+}
+
+#[test]
 fn mv_does_not_copy_files_that_it_would_damage() {
     let Some(household) = Household::start(Frontend::DeviceMount) else {
         return;

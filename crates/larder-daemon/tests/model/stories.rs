@@ -6,6 +6,8 @@ use crate::operation::User::{Anna, Ben};
 use crate::operation::{
     Client, Command, DesktopAction, Edit, Fullness, LaptopEvent, Operation, SaveStyle, Step, User,
 };
+use crate::tree::project;
+use larder_testkit::{Random, rounds};
 
 /// Runs `operations` after both laptops have synced, and prints the story.
 pub fn tell(operations: impl IntoIterator<Item = Operation>) -> History {
@@ -78,6 +80,15 @@ pub fn rename(user: User, from: &str, to: &str) -> Operation {
 
 pub fn trash(user: User, path: &str) -> Operation {
     Operation::Desktop(user, DesktopAction::Trash(path.into()))
+}
+
+pub fn transfer(user: User, from: &str, to: &str) -> Operation {
+    Operation::Desktop(user, DesktopAction::Transfer(from.into(), to.into()))
+}
+
+/// Returns the path of `name` in the project that the step at `index` of a story has split off.
+pub fn in_split(index: u32, name: &str) -> String {
+    format!("project{}/{name}", FIRST_STEP + index)
 }
 
 #[test]
@@ -1199,4 +1210,82 @@ fn a_pinned_file_that_outlives_its_folder_is_not_evicted() {
         Operation::Laptop(Anna, LaptopEvent::Free("home".into())),
         Operation::Laptop(Anna, LaptopEvent::FillDisk(Fullness::BelowFloor)),
     ]);
+}
+
+#[test]
+fn unsent_moves_in_both_directions_do_not_wait_for_each_other() {
+    let replace = |path: &str| save(Client::Laptop(Ben), path, SaveStyle::Replace);
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Ben),
+        rename(Ben, "home/x.txt", "home/a/z.txt"),
+        replace("home/a/x.txt"),
+        Operation::Wait,
+        transfer(Ben, "home/a/x.txt", &in_split(0, "b/y.txt")),
+        transfer(Ben, &in_split(0, "x.txt"), "home/x.txt"),
+        replace(&in_split(0, "x.txt")),
+        Operation::Wait,
+        rename(Ben, &in_split(0, "x.txt"), &in_split(0, "b/z.txt")),
+        write(Ben, "home/a/x.txt"),
+        transfer(Ben, &in_split(0, "b"), "home/b"),
+    ]);
+}
+
+#[test]
+fn files_that_are_swapped_between_projects_offline_are_sent() {
+    let [file, aside] = ["x.txt", "z.txt"].map(|name| in_split(0, name));
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::GoOffline),
+        transfer(Anna, "home/x.txt", &aside),
+        transfer(Anna, &file, "home/x.txt"),
+        rename(Anna, &aside, &file),
+    ]);
+}
+
+#[test]
+fn files_that_are_rotated_through_three_projects_offline_are_sent() {
+    let [second, third] = [in_split(0, "z.txt"), in_split(1, "z.txt")];
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        Operation::Server(Command::Split(in_split(0, "b"))),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::GoOffline),
+        transfer(Anna, "home/x.txt", &second),
+        transfer(Anna, &third, "home/x.txt"),
+        transfer(Anna, &second, &third),
+    ]);
+}
+
+#[test]
+fn any_offline_moves_between_projects_are_sent() {
+    let mut random = Random::seeded();
+    let projects = ["home/".to_owned(), in_split(0, ""), in_split(1, "")];
+    for _ in 0..rounds(20) {
+        let mut operations = vec![
+            Operation::Server(Command::Split("home/a".into())),
+            Operation::Server(Command::Split(in_split(0, "b"))),
+            sync(Anna),
+            Operation::Laptop(Anna, LaptopEvent::GoOffline),
+        ];
+        // Most moves are impossible, because their source is missing or their target exists.
+        for _ in 0..60 {
+            let kind = random.below(12);
+            let names: &[&str] = match kind {
+                0..8 => &["x.txt", "z.txt", "c/x.txt"],
+                _ => &["c", "d"],
+            };
+            let [from, to] =
+                [(); 2].map(|()| format!("{}{}", random.choose(&projects), random.choose(names)));
+            operations.push(match kind {
+                0 => write(Anna, &to),
+                1 => save(Client::Laptop(Anna), &to, SaveStyle::Replace),
+                2 if random.below(2) == 0 => Operation::Wait,
+                _ if project(&from) == project(&to) => rename(Anna, &from, &to),
+                _ => transfer(Anna, &from, &to),
+            });
+        }
+        replay(operations);
+    }
 }

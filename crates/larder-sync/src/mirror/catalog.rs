@@ -7,7 +7,7 @@ use super::ids::IdAllocator;
 use super::reconcile_progress::PendingFolders;
 use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
-use crate::outbox::{self, KnownEntries, MirrorStore, QueuedRemovals, databases};
+use crate::outbox::{self, KnownEntries, MirrorStore, QueueState, QueuedRemovals, databases};
 use larder_core::{
     Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, Timestamp, existing,
 };
@@ -116,7 +116,21 @@ pub(super) struct MoveState {
     pub(super) copied: Mutex<CopiedSources>,
     /// True if deletions were held when the outbox was last examined.
     pub(super) is_waiting: AtomicBool,
+    /// Set if the last look at the outbox has found held deletions, and nothing to send.
+    pub(super) standstill: Mutex<Option<Standstill>>,
 }
+
+/// An outbox in which every entry waits, some of them for uploads in other projects.
+#[derive(Clone)]
+pub(crate) struct Standstill {
+    pub(crate) queue: QueueState,
+    pub(crate) held: HeldDeletions,
+    /// True if some entries wait for the user to resume them.
+    pub(crate) has_paused_upload: bool,
+}
+
+/// The deleted nodes whose copies are not on the server yet, each with the project of its copy.
+pub type HeldDeletions = HashMap<NodeId, ProjectNumber>;
 
 /// The files and folders that a program is about to copy to another project and then delete.
 #[derive(Default)]

@@ -286,7 +286,7 @@ impl Mirror {
     }
 
     /// Probes for write access with a request that requires it but writes nothing on the server.
-    fn probe_write_access(&self) -> Result<()> {
+    pub(super) fn probe_write_access(&self) -> Result<()> {
         self.origin.missing(&[ChunkId::from_body(b"")]).map(drop)
     }
 

@@ -37,8 +37,8 @@ mod trash;
 mod update;
 
 pub(crate) use acknowledged::is_same_session;
-pub use catalog::{CopyTarget, Mirror, Siblings};
+pub(crate) use catalog::Standstill;
+pub use catalog::{CopyTarget, HeldDeletions, Mirror, Siblings};
 pub(crate) use exchange::HELD_REASON;
 pub use exchange::MirrorPush;
-pub use moves::HeldDeletions;
 pub(crate) use reconcile::none_if_gone;

@@ -7,7 +7,7 @@
 //!
 //! See `docs/decisions/0880-moves-between-projects.md`.
 
-use super::catalog::{CopyTarget, Mirror, Siblings};
+use super::catalog::{CopyTarget, HeldDeletions, Mirror, Siblings, Standstill};
 use crate::outbox::keys;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ErrorKind, Location, Name, NodeId, OutboxStep, ProjectNumber, Result, existing};
@@ -17,7 +17,7 @@ use larder_store::catalog::{Outbox, RawTable, paginate};
 use larder_store::{Durability, Op};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -78,8 +78,36 @@ struct UnreportedCopy {
     node: NodeId,
 }
 
-/// The deleted nodes whose copies are not on the server yet, each with the project of its copy.
-pub type HeldDeletions = HashMap<NodeId, ProjectNumber>;
+/// Projects whose outboxes wait for each other, with their held deletions.
+pub(crate) struct Deadlock(BTreeMap<ProjectNumber, (Arc<Mirror>, HeldDeletions)>);
+
+impl Deadlock {
+    /// Lets the deletions of one project go ahead of their copies, provided that the server accepts
+    /// changes to all of the projects. Returns true if so.
+    ///
+    /// # Errors
+    /// Transient errors from the server; catalog errors.
+    pub(crate) fn resolve(&self) -> Result<bool> {
+        for (mirror, _) in self.0.values() {
+            match mirror.probe_write_access() {
+                Err(error) if error.is_transient() => return Err(error),
+                Err(_) => return Ok(false),
+                Ok(()) => {}
+            }
+        }
+
+        // Projects that find the deadlock at the same time make the same choice.
+        let Some((mirror, held)) = self.0.values().min_by_key(|(_, held)| held.len()) else {
+            return Ok(false);
+        };
+        tracing::info!("moves between projects wait for each other; sending deletions first");
+        mirror.store_records(held.keys().map(|node| hold_op(*node, None)).collect())?;
+        if let Some(notify) = mirror.on_queued.get() {
+            notify();
+        }
+        Ok(true)
+    }
+}
 
 impl Mirror {
     /// Has the server move a file or folder to the project `to_id`, which `to` mirrors. Both
@@ -244,6 +272,55 @@ impl Mirror {
             }
         }
         Ok(held)
+    }
+
+    /// Records whether the outbox has come to a standstill.
+    pub(crate) fn set_standstill(&self, standstill: Option<Standstill>) {
+        *self.moves.standstill.lock() = standstill;
+    }
+
+    /// Returns the recorded standstill, unless the outbox has changed since.
+    pub(crate) fn standstill(&self) -> Result<Option<Standstill>> {
+        let queue = self.queue_state()?;
+        let recorded = self.moves.standstill.lock();
+        Ok(recorded.as_ref().filter(|own| own.queue == queue).cloned())
+    }
+
+    /// Returns the projects that this one waits for, directly or through others, if each of them
+    /// only waits for another one. That happens after two files have swapped places, for example.
+    pub(crate) fn find_deadlock(&self) -> Result<Option<Deadlock>> {
+        let Some(held) = self.only_obstacles()? else {
+            return Ok(None);
+        };
+
+        let mut unvisited: BTreeSet<_> = held.into_values().collect();
+        let mut projects = BTreeMap::new();
+        while let Some(project) = unvisited.pop_first() {
+            let Some(mirror) = self.sibling(project) else {
+                return Ok(None);
+            };
+            let Some(held) = mirror.only_obstacles()? else {
+                return Ok(None);
+            };
+            unvisited.extend(held.values());
+            projects.insert(project, (mirror, held));
+            unvisited.retain(|next| !projects.contains_key(next));
+        }
+        Ok(Some(Deadlock(projects)))
+    }
+
+    /// Returns the held deletions if every entry still waits for them, and for nothing else.
+    fn only_obstacles(&self) -> Result<Option<HeldDeletions>> {
+        let Some(standstill) = self.standstill()? else {
+            return Ok(None);
+        };
+        if standstill.has_paused_upload
+            || self.is_held()?
+            || standstill.held != self.held_deletions()?
+        {
+            return Ok(None);
+        }
+        Ok(Some(standstill.held))
     }
 
     /// Returns those of `holds` whose copies are not on the server yet.

@@ -5,6 +5,7 @@
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
 use super::entry_facts::{EntryFacts, changed_folders, drops_large_content};
+use crate::mirror::HeldDeletions;
 use larder_core::{NodeId, OutboxStep, QueuedEntry, Result, existing};
 use larder_drive::fetch::{Pause, PausedPaths};
 use larder_policy::overtaking::only_sets_attributes;
@@ -32,10 +33,12 @@ pub(super) struct PausedEntries {
     pub(super) paths: PausedPaths,
     /// The waiting entries, by number.
     pub(super) waiting: BTreeMap<u64, Wait>,
+    /// The deletions that wait for their copies.
+    pub(super) held: HeldDeletions,
     /// The paused entries whose files have been deleted.
     pub(super) abandoned: Vec<u64>,
     /// The number of the first entry that was queued too late to be examined.
-    end: Option<u64>,
+    pub(super) end: Option<u64>,
 }
 
 impl PausedEntries {
@@ -80,6 +83,7 @@ impl PausedEntries {
                 return Ok(Self {
                     paths,
                     waiting,
+                    held,
                     abandoned,
                     end: Some(end),
                 });

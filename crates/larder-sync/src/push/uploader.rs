@@ -246,6 +246,14 @@ impl Uploader {
                 }
                 if matches!(outcome, StepOutcome::Idle) {
                     self.uploads.record_idle(&self.paused)?;
+                    if let Some(deadlock) = self.mirror.find_deadlock()? {
+                        if self.chunk_upload.check_pause().is_err() {
+                            return Ok(StepOutcome::Paused);
+                        }
+                        if deadlock.resolve()? {
+                            return Ok(StepOutcome::Skipped);
+                        }
+                    }
                     self.rejections.clear();
                     self.report(PushEvent::Emptied);
                     self.mirror.report_copies()?;

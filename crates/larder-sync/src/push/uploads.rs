@@ -5,6 +5,7 @@ use super::entry_facts::{EntryFacts, contents};
 use super::paused::{PausedEntries, Wait};
 use super::progress::Progress;
 use crate::Mirror;
+use crate::mirror::Standstill;
 use crate::outbox::{QueueState, keys, pauses};
 use larder_core::{DrivePath, Error, NodeId, OutboxStep, Result, existing};
 use larder_device_proto::Cancel;
@@ -63,8 +64,6 @@ pub struct Uploads {
     last_scan: Mutex<Option<Scan>>,
     /// The last state in which all entries were waiting for a pause, and the reason to show.
     all_paused: Mutex<Option<(OutboxState, String)>>,
-    /// The last state in which all entries were waiting, and some of them were held deletions.
-    all_held: Mutex<Option<QueueState>>,
 }
 
 type OutboxState = (QueueState, PausedPaths);
@@ -90,7 +89,6 @@ impl Uploads {
             request: Mutex::default(),
             last_scan: Mutex::default(),
             all_paused: Mutex::default(),
-            all_held: Mutex::default(),
         }
     }
 
@@ -348,13 +346,20 @@ impl Uploads {
 
         let queue = self.mirror.queue_state()?;
         let is_all_waiting = queue.len == paused.waiting.len() as u64;
+        let has_paused_upload = reason.is_some();
         *self.all_paused.lock() = match reason {
             Some(reason) if is_all_waiting => Some(((queue, paused.paths.clone()), reason)),
             _ => None,
         };
-        let awaits_copies =
-            is_all_waiting && paused.waiting.values().any(|wait| *wait == Wait::Copy);
-        *self.all_held.lock() = awaits_copies.then_some(queue);
+        let awaits_copies = is_all_waiting
+            && paused.end == Some(queue.next_number)
+            && paused.waiting.values().any(|wait| *wait == Wait::Copy);
+        self.mirror
+            .set_standstill(awaits_copies.then(|| Standstill {
+                queue,
+                held: paused.held.clone(),
+                has_paused_upload,
+            }));
         if queue.len == 0 {
             *self.progress.lock() = Progress::default();
         }
@@ -363,7 +368,7 @@ impl Uploads {
 
     /// Returns true if all unsent changes wait, some of them for uploads in another project.
     pub(super) fn awaits_copies(&self) -> Result<bool> {
-        Ok(*self.all_held.lock() == Some(self.mirror.queue_state()?))
+        Ok(self.mirror.standstill()?.is_some())
     }
 
     /// Returns the reason if all unsent changes wait for paused files.
