@@ -12,9 +12,13 @@ use std::time::Duration;
 const TIMEOUT_SECS: u64 = 120;
 const HOUR_S: u64 = 3600;
 const DAY_S: u64 = 24 * HOUR_S;
-/// The disk holds less than 200 versions of the database.
+/// This holds less than 200 versions of the database.
 const DISK_MIB: u64 = 96;
 const DATABASE_BYTES: usize = 512 << 10;
+const OFFICE_HOURS: u64 = 20 * 8;
+/// The metadata that each save may leave in the log until a failing backup has caught up. Unlike the
+/// database and the disk, it cannot be scaled down.
+const KEPT_KIB_PER_SAVE: u64 = 8;
 
 #[test]
 #[ignore = "slow; tests/run runs it"]
@@ -43,7 +47,13 @@ fn save_all_month(backup_mib: Option<u64>) {
         None => TestEnv::new(),
     };
     let (clock, env) = env.with_env_var("TZ", "UTC").with_clock();
-    let _disk = SmallDisk::with_size(env.data_dir(), DISK_MIB);
+    // The soak tier saves every minute.
+    let saves_per_hour = (scaled(6) as u64).min(60);
+    let kept_mib = match backup_disk {
+        Some(_) => OFFICE_HOURS * saves_per_hour * KEPT_KIB_PER_SAVE / 1024,
+        None => 0,
+    };
+    let _disk = SmallDisk::with_size(env.data_dir(), DISK_MIB + kept_mib);
     let server = env.start();
 
     let real_s = || Clock::system().now().secs();
@@ -60,8 +70,7 @@ fn save_all_month(backup_mib: Option<u64>) {
         assert!(is_stored, "{path} is rejected:\n{}", env.log());
     };
 
-    // The soak tier saves every minute. Half of the days save by renaming a temporary file.
-    let saves_per_hour = (scaled(6) as u64).min(60);
+    // Half of the days save by renaming a temporary file.
     let mut random = Random::seeded();
     let mut evenings = Vec::new();
     for day in (0..28).filter(|day| day % 7 < 5) {
