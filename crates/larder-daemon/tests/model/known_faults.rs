@@ -7,7 +7,9 @@ use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
 use crate::operation::{Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle};
 use crate::oracle::Invariant;
-use crate::stories::{delete, move_to, rename, replay, save, sync, trash, write};
+use crate::stories::{
+    delete, in_split, move_to, rename, replay, save, sync, transfer, trash, write,
+};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -65,6 +67,29 @@ const SIGNATURES: &[Signature] = &[
         name: "link to a folder that is restored into a new parent",
         invariants: &[Invariant::FolderLinksComeBack],
         kinds: &["Share", "phone Delete", "phone Move", "Undelete"],
+    },
+    Signature {
+        name: "move to a lost project, whose name is taken",
+        invariants: &[Invariant::ReplicasAgree],
+        kinds: &[
+            "BackUp",
+            "Split",
+            "laptop Delete",
+            "Transfer",
+            "laptop Save",
+            "RestoreServer",
+        ],
+    },
+    Signature {
+        name: "restore that lost only a move between projects",
+        invariants: &[Invariant::ReplicasAgree],
+        kinds: &[
+            "Split",
+            "laptop Sync",
+            "BackUp",
+            "Transfer",
+            "RestoreServer",
+        ],
     },
 ];
 
@@ -190,5 +215,34 @@ fn known_fault_a_link_comes_back_with_a_folder_that_is_restored_into_a_new_paren
         save(Client::Phone(Ben), "home/z.txt", SaveStyle::InPlace),
         move_to(Client::Phone(Anna), "home/z.txt", "home/a/y.txt"),
         Operation::Server(Command::Undelete("home/a/b".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(ReplicasAgree)")]
+fn known_fault_a_laptop_notices_a_restore_that_lost_only_its_move_between_projects() {
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Anna),
+        Operation::Server(Command::BackUp),
+        transfer(Anna, &in_split(0, "y.txt"), "home/y.txt"),
+        Operation::Server(Command::RestoreServer),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(ReplicasAgree)")]
+fn known_fault_a_move_to_a_lost_project_is_put_back_although_its_name_is_taken() {
+    replay([
+        sync(Anna),
+        Operation::Server(Command::BackUp),
+        Operation::Server(Command::Split("home/a".into())),
+        move_to(Client::Phone(Anna), &in_split(2, "b"), &in_split(2, "a")),
+        write(Anna, "home/a/x.txt"),
+        sync(Anna),
+        delete(Client::Laptop(Anna), &in_split(2, "a")),
+        transfer(Anna, "home/a/x.txt", &in_split(2, "z.txt")),
+        write(Anna, "home/a/x.txt"),
+        Operation::Server(Command::RestoreServer),
     ]);
 }

@@ -1213,6 +1213,42 @@ fn a_pinned_file_that_outlives_its_folder_is_not_evicted() {
 }
 
 #[test]
+fn a_restored_server_reports_the_versions_that_its_backup_had_thinned() {
+    let file = "home/a/b/z.txt";
+    let replace = || save(Client::Laptop(Ben), file, SaveStyle::Replace);
+    let third_save_sent = FIRST_STEP + 6;
+    replay([
+        sync(Ben),
+        write(Ben, file),
+        sync(Ben),
+        replace(),
+        sync(Ben),
+        replace(),
+        sync(Ben),
+        replace(),
+        sync(Ben),
+        Operation::Server(Command::Thin("home".into())),
+        Operation::Server(Command::BackUp),
+        Operation::Server(Command::RestoreServer),
+        Operation::Server(Command::RestoreAt("home/a".into(), third_save_sent)),
+    ]);
+}
+
+#[test]
+fn a_failed_copy_of_a_purged_file_leaves_its_twin_alone() {
+    let copy =
+        |client, from: &str, to: &str| Operation::Edit(client, Edit::Copy(from.into(), to.into()));
+    replay([
+        copy(Client::Phone(Ben), "home/x.txt", "home/a/b/a/y.txt"),
+        move_to(Client::Phone(Anna), "home/x.txt", "home/b/b/b/x.txt"),
+        sync(Ben),
+        delete(Client::Phone(Ben), "home/b/b/b/x.txt"),
+        Operation::Server(Command::Purge("home".into())),
+        copy(Client::Laptop(Ben), "home/b/b/b/x.txt", "home/y.txt"),
+    ]);
+}
+
+#[test]
 fn unsent_moves_in_both_directions_do_not_wait_for_each_other() {
     let replace = |path: &str| save(Client::Laptop(Ben), path, SaveStyle::Replace);
     replay([

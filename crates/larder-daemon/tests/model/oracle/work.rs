@@ -373,6 +373,21 @@ impl Work {
         self.erased.get(&(project.to_owned(), content)) == Some(&Excuse::Thinned)
     }
 
+    /// Returns the versions that have been thinned.
+    pub fn thinned_versions(&self) -> Vec<Stored> {
+        let versions = self.erased.keys().cloned();
+        versions
+            .filter(|(project, content)| self.is_thinned(project, *content))
+            .collect()
+    }
+
+    /// Records that the server has returned to a backup in which `versions` were thinned.
+    pub fn restored_thinned(&mut self, versions: Vec<Stored>) {
+        for version in versions {
+            self.erased.insert(version, Excuse::Thinned);
+        }
+    }
+
     pub fn is_erased(&self, project: &str, content: Content) -> bool {
         self.erased.contains_key(&(project.to_owned(), content))
     }

@@ -5,6 +5,7 @@ use crate::clock;
 use crate::operation::{Client, User};
 use crate::oracle::{Checked, check_files};
 use crate::server::Server;
+use crate::tree::Content;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -14,6 +15,7 @@ pub struct Backup {
     step: u32,
     links: Vec<String>,
     limits: BTreeMap<String, u64>,
+    thinned: Vec<(String, Content)>,
 }
 
 impl World {
@@ -25,6 +27,7 @@ impl World {
             step,
             links: self.links.secrets(),
             limits: self.quotas.limits.clone(),
+            thinned: self.work.thinned_versions(),
         });
         Ok(())
     }
@@ -78,6 +81,7 @@ impl World {
             }
         }
         self.work.server_restored(&self.tree, &cached);
+        self.work.restored_thinned(backup.thinned);
         Ok(())
     }
 

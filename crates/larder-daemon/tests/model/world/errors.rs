@@ -79,8 +79,18 @@ impl World {
         let lacks_source = view
             .files_in(source)
             .any(|(_, own)| attempt.contents.contains(&own) && !laptop.device.is_cached(own));
+        // A purged file is unreadable even if another file has the same content.
+        let last_seen = self
+            .past
+            .iter()
+            .rfind(|(_, (_, tree))| tree.has_path(source));
+        let is_purged = last_seen.is_some_and(|(step, _)| {
+            let mut later_purges = self.purges.range(step + 1..);
+            later_purges.any(|(_, own)| own == project(source))
+        });
         // The server does not know an unsent copy of the large file.
         let is_lost = self.restored.contains(&client)
+            || is_purged
             || attempt
                 .contents
                 .iter()
