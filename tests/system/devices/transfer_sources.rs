@@ -202,7 +202,7 @@ fn all_sources_share_one_limit_and_none_starves() {
     home.assert_limited(&[Up, Down], 20 * MIB);
 
     home.larder(&["pause"]);
-    home.assert_quiet(&[Up, Down]);
+    home.assert_becomes_quiet(&[Up, Down]);
 
     drop(transfers);
     home.shut_down();

@@ -554,6 +554,15 @@ impl Home {
         assert!(!has_moved, "{}", self.larder(&["transfers"]));
     }
 
+    /// Checks that the wire goes quiet once a chunk that was already requested has arrived.
+    #[track_caller]
+    pub fn assert_becomes_quiet(&self, directions: &[TransferDirection]) {
+        let limit = self.wire_bytes(directions) + RECEIVED_AHEAD_BYTES;
+        let has_moved = within(QUIET_PERIOD, || self.wire_bytes(directions) > limit);
+        assert!(!has_moved, "{}", self.larder(&["transfers"]));
+        self.assert_quiet(directions);
+    }
+
     /// Checks that the wire is quiet from now on, and that the list says why.
     #[track_caller]
     pub fn assert_stopped(&self, transfer: &Transfer, state: &str) {
