@@ -7,7 +7,7 @@
 
 use crate::{Clock, Contents, Tree};
 use larder_core::{DAY_NS, DrivePath, HOUR_NS, Location, Name, Node, NodeId, Result, Timestamp};
-use larder_store::catalog::{RawTable, records};
+use larder_store::catalog::{MAX_RECORD_KEY_BYTES, RawTable, records};
 use larder_store::{Catalog, Commit, Durability, Op};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
@@ -98,13 +98,7 @@ impl OpenedState {
         let mut state = self.lock(catalog);
         let mut ops = Vec::new();
         for location in std::mem::take(&mut state.unsaved) {
-            let (parent, name) = &location;
-            let file = state.files.get(&location);
-            ops.push(Op::SetRecord {
-                table: RawTable::Opened,
-                key: [&parent.0.to_be_bytes(), name.as_bytes()].concat(),
-                value: file.map(|file| [&file.at.0.to_be_bytes()[..], &file.content].concat()),
-            });
+            ops.push(record_op(&location, state.files.get(&location)));
         }
         drop(state);
         if ops.is_empty() {
@@ -243,13 +237,28 @@ impl OpenedFiles<'_> {
     }
 }
 
+/// Returns the operation that stores or deletes the record of a file. The longest names do not fit
+/// into a key, and continue at the end of the value.
+fn record_op((parent, name): &Location, file: Option<&Opened>) -> Op {
+    let mut key = [&parent.0.to_be_bytes(), name.as_bytes()].concat();
+    let name_end = key.split_off(key.len().min(MAX_RECORD_KEY_BYTES));
+    Op::SetRecord {
+        table: RawTable::Opened,
+        key,
+        value: file.map(|file| [&file.at.0.to_be_bytes()[..], &file.content, &name_end].concat()),
+    }
+}
+
 fn decode(key: &[u8], value: &[u8]) -> Option<(Location, Opened)> {
-    let (parent, name) = key.split_first_chunk()?;
-    let (at, content) = value.split_first_chunk()?;
-    let location = (NodeId(u64::from_be_bytes(*parent)), Name::new(name).ok()?);
+    let (parent, name_start) = key.split_first_chunk()?;
+    let (at, rest) = value.split_first_chunk()?;
+    let (content, name_end) = rest.split_first_chunk()?;
+
+    let name = Name::new([name_start, name_end].concat()).ok()?;
+    let location = (NodeId(u64::from_be_bytes(*parent)), name);
     let opened = Opened {
         at: Timestamp(i64::from_be_bytes(*at)),
-        content: content.try_into().ok()?,
+        content: *content,
     };
     Some((location, opened))
 }
@@ -265,4 +274,38 @@ fn location_of(node: &Node) -> Option<Location> {
 fn digest_of(node: &Node) -> Option<[u8; 16]> {
     let root = node.manifest_root()?;
     (root.size_bytes <= MAX_FILE_BYTES).then(|| root.digest())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_core::name::MAX_NAME_BYTES;
+    use larder_store::KvCatalog;
+    use larder_store::memory::MemoryKv;
+
+    #[test]
+    fn names_of_any_length_are_stored() -> Result<()> {
+        let clock = Clock::manual(Timestamp(0));
+        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?;
+        let state = OpenedState::default();
+        let mut locations = HashSet::new();
+        for name in ["a".to_owned(), "b".repeat(MAX_NAME_BYTES)] {
+            let location = (NodeId::ROOT, Name::new(name)?);
+            let opened = Opened {
+                at: clock.now(),
+                content: [1; 16],
+            };
+            state.lock(&catalog).insert(location.clone(), opened);
+            locations.insert(location);
+        }
+
+        state.save(&catalog, &clock)?;
+        let stored: HashSet<Location> = State::load(&catalog)?.files.into_keys().collect();
+        assert_eq!(stored, locations);
+
+        state.lock(&catalog).forget(|_, _| true);
+        state.save(&catalog, &clock)?;
+        assert!(State::load(&catalog)?.files.is_empty());
+        Ok(())
+    }
 }

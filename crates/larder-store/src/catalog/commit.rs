@@ -296,7 +296,7 @@ pub enum Op {
     SetRecord {
         /// The table.
         table: RawTable,
-        /// At most 255 bytes.
+        /// At most [`MAX_RECORD_KEY_BYTES`](super::MAX_RECORD_KEY_BYTES).
         key: Vec<u8>,
         /// At most [`MAX_RECORD_BYTES`](super::MAX_RECORD_BYTES).
         value: Option<Vec<u8>>,

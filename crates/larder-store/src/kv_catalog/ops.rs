@@ -6,8 +6,8 @@ use super::keys;
 use super::txn::Txn;
 use super::{expect, times, versioned_records};
 use crate::catalog::{
-    Attrs, CatalogChange, Deleted, MAX_RECORD_BYTES, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES,
-    NewNode, OldVersion, Op, RawTable, Replace, Unlink, XattrMode,
+    Attrs, CatalogChange, Deleted, MAX_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_XATTR_BYTES,
+    MAX_XATTR_NAME_BYTES, NewNode, OldVersion, Op, RawTable, Replace, Unlink, XattrMode,
 };
 use larder_core::{
     Error, ErrorKind, GENERATION_XATTR, Location, MAX_FILE_BYTES, ManifestRoot, Name, Node,
@@ -92,7 +92,8 @@ impl Txn<'_> {
         key: &[u8],
         value: Option<Vec<u8>>,
     ) -> Result<()> {
-        if value.as_ref().is_some_and(|v| v.len() > MAX_RECORD_BYTES) || key.len() > 255 {
+        let is_too_large = value.as_ref().is_some_and(|v| v.len() > MAX_RECORD_BYTES);
+        if is_too_large || key.len() > MAX_RECORD_KEY_BYTES {
             return Err(Error::invalid("record is too large"));
         }
         self.write(keys::record(table, key), value);
