@@ -13,10 +13,10 @@ use crate::history::batches::set_content_op;
 use crate::history::filter::ChangeFilter;
 use crate::history::problems::{MAX_LISTED, Problems, tombstone_error};
 use crate::history::saves::Saves;
-use crate::{Actor, History, database, is_in_tree};
+use crate::{Actor, History, database, git, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorCode, Location, Node, NodeId, Result, Timestamp, existing, stop,
+    DrivePath, Error, ErrorCode, Location, Name, Node, NodeId, Result, Timestamp, existing, stop,
 };
 use larder_store::Op;
 use larder_store::catalog::Unlink;
@@ -26,6 +26,28 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// As a time in [`Plan::protected`], keeps all folders above the node, however new they are.
 const ALWAYS_PROTECTED: Timestamp = Timestamp(i64::MAX);
+
+/// The layout of a repository that stores each object only once, so that later commits or snapshots
+/// refer to the files of earlier ones.
+struct RepositoryLayout {
+    /// The names by which the top folder is recognized.
+    names: [&'static str; 3],
+    /// The subfolders with the objects.
+    object_folders: &'static [&'static str],
+}
+
+/// The layouts of git and restic. Sources: gitrepository-layout(5), and "Repository Layout" in
+/// restic's references.
+const REPOSITORY_LAYOUTS: [RepositoryLayout; 2] = [
+    RepositoryLayout {
+        names: git::GIT_DIR_NAMES,
+        object_folders: &["objects", "lfs"],
+    },
+    RepositoryLayout {
+        names: ["config", "data", "snapshots"],
+        object_folders: &["data", "index"],
+    },
+];
 
 /// Where a folder is after the undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +117,7 @@ impl<'a> Plan<'a> {
         plan.report_arrived(&arrived, filter)?;
         plan.drop_moved(actor)?;
         plan.keep_databases_with_newer_journals()?;
+        plan.keep_objects_of_used_repositories()?;
 
         stop::start_phase("checking", plan.reversals.len());
         let mut thinned = Vec::new();
@@ -279,6 +302,92 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Keeps the new objects of a repository that others have changed since. For example, Ben makes
+    /// a commit, and Anna makes the next one. Her commit needs his objects, and git ignores objects
+    /// that nothing needs.
+    fn keep_objects_of_used_repositories(&mut self) -> Result<()> {
+        let mut known = HashMap::new();
+        let mut new_objects = Vec::new();
+        for (id, reversal) in &self.reversals {
+            stop::check()?;
+            if let [name] = &reversal.remove[..]
+                && reversal.node.is_file()
+                && reversal.ends_deleted()
+                && is_object_name(&name.1)
+                && let Some(top) = self.object_folder(name.0, &mut known)?
+            {
+                new_objects.push((*id, name.clone(), top));
+            }
+        }
+        if new_objects.is_empty() {
+            return Ok(());
+        }
+
+        // After an attack, an object or its folder may have to make way for the one it replaced.
+        let earlier_names = self.reversals.values().flat_map(|reversal| &reversal.add);
+        let wanted: HashSet<Location> = earlier_names.map(|(name, _)| name.clone()).collect();
+        let last_changes = self.last_changes_by_others()?;
+        let mut reported = HashSet::new();
+        for (id, name, top) in new_objects {
+            let since = self.reversals[&id].since;
+            let is_used = last_changes.get(&top.0).is_some_and(|at| *at > since);
+            let mut names = self.ancestors_now(name.0)?.into_iter().chain([name]);
+            if !is_used || names.any(|name| wanted.contains(&name)) {
+                continue;
+            }
+
+            self.leave_alone(id);
+            if reported.insert(top.clone()) {
+                let error = Error::conflict("later changes to its repository may need its files");
+                self.problems.add(self.path_now(&top)?, error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the name of the repository's folder for objects that is at or above `folder`. `known`
+    /// caches the results by folder.
+    fn object_folder(
+        &self,
+        folder: NodeId,
+        known: &mut HashMap<NodeId, Option<Location>>,
+    ) -> Result<Option<Location>> {
+        if let Some(found) = known.get(&folder) {
+            return Ok(found.clone());
+        }
+
+        let contains = |folder, name| {
+            Name::new(name).is_ok_and(|name| self.history.catalog().lookup(folder, &name).is_ok())
+        };
+        let mut locations = self.ancestors_now(folder)?.into_iter();
+        let found = locations.find(|(parent, name)| {
+            REPOSITORY_LAYOUTS.iter().any(|layout| {
+                let mut folders = layout.object_folders.iter();
+                folders.any(|folder| name.as_bytes() == folder.as_bytes())
+                    && layout.names.iter().all(|name| contains(*parent, *name))
+            })
+        });
+        known.insert(folder, found.clone());
+        Ok(found)
+    }
+
+    /// Returns for each folder when others last changed something below it.
+    fn last_changes_by_others(&self) -> Result<HashMap<NodeId, Timestamp>> {
+        let mut last_changes: HashMap<NodeId, Timestamp> = HashMap::new();
+        for (id, at) in &self.protected {
+            stop::check()?;
+            let Some(node) = self.history.find_node(*id)? else {
+                continue;
+            };
+            let above = self.ancestors_now(node.parent)?.into_iter();
+            for folder in above.map(|(parent, _)| parent).chain([node.parent]) {
+                let last = last_changes.entry(folder).or_insert(*at);
+                *last = (*at).max(*last);
+            }
+        }
+        Ok(last_changes)
     }
 
     /// Drops the reversals of the nodes that have or had one of `names`.
@@ -799,15 +908,23 @@ impl<'a> Plan<'a> {
     /// Returns the path of a name. A deleted folder counts with its last path.
     fn path_now(&self, (folder, name): &Location) -> Result<DrivePath> {
         let mut names = vec![name.clone()];
-        let mut current = *folder;
-        while names.len() <= MAX_PATH_DEPTH
-            && let Some(folder) = self.folder(current)?
-        {
-            names.push(folder.location.1);
-            current = folder.location.0;
-        }
+        let ancestors = self.ancestors_now(*folder)?;
+        names.extend(ancestors.into_iter().map(|(_, name)| name));
         names.reverse();
         Ok(names.into())
+    }
+
+    /// Returns the present or last names of `folder` and the folders above it, without the root.
+    fn ancestors_now(&self, folder: NodeId) -> Result<Vec<Location>> {
+        let mut ancestors = Vec::new();
+        let mut current = folder;
+        while ancestors.len() < MAX_PATH_DEPTH
+            && let Some(folder) = self.folder(current)?
+        {
+            current = folder.location.0;
+            ancestors.push(folder.location);
+        }
+        Ok(ancestors)
     }
 
     /// Returns a folder as it is now, or `None` for the root and for a folder that has left the
@@ -840,6 +957,20 @@ fn names_of(reversal: &Reversal) -> impl Iterator<Item = Location> {
     let newest = name.clone().map(|name| (*parent, name));
     let earlier = reversal.add.iter().map(|(name, _)| name.clone());
     newest.into_iter().chain(earlier)
+}
+
+/// Returns true if `name` is a hash, or the name of one of git's packs. The shortest hash is a SHA-1
+/// whose first two digits name the folder.
+fn is_object_name(name: &Name) -> bool {
+    let name = name.to_string_lossy();
+    let pack = name
+        .strip_prefix("pack-")
+        .and_then(|rest| rest.split_once('.'));
+    let hash = match pack {
+        Some((hash, "pack" | "idx" | "rev")) => hash,
+        _ => &name,
+    };
+    hash.len() >= 38 && hash.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Checks that the earlier content exists, and that no lock prevents the reversal.

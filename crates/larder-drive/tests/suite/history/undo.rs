@@ -430,3 +430,64 @@ fn a_database_stays_if_someone_else_has_written_to_its_log_since() {
         assert_eq!(f.listing(), before, "{script}");
     }
 }
+
+const GIT: &str = "mkdir /r; touch /r/HEAD; mkdir /r/refs; mkdir /r/objects";
+const RESTIC: &str = "mkdir /r; touch /r/config; mkdir /r/snapshots; mkdir /r/data; mkdir /r/index";
+
+/// Runs `bens` and then `anns` in a new `repository`, and undoes Ben's changes. Returns the listing
+/// and the paths of the problems. `#` stands for most of a hash.
+fn undo_in_repository(repository: &str, bens: &str, anns: &str) -> (String, Vec<String>) {
+    let hash = "f".repeat(39);
+    let mut f = Fixture::new();
+    f.run_script(&repository.replace('#', &hash));
+    f.as_user("ben", "laptop");
+    f.run_script(&bens.replace('#', &hash));
+    f.as_user("ann", "laptop");
+    f.run_script(anns);
+
+    let report = f.undo(&by_ben());
+    (f.listing().replace(&hash, "#"), problem_paths(&report))
+}
+
+#[test]
+fn new_objects_stay_if_someone_else_has_used_their_repository_since() {
+    let commit = "mkdir /r/objects/a; touch /r/objects/a/#1; touch /r/objects/pack-#2.idx";
+    let (listing, problems) = undo_in_repository(GIT, commit, "touch /r/refs/topic");
+    assert_eq!(
+        listing,
+        "/r/ /r/HEAD= /r/objects/ /r/objects/a/ /r/objects/a/#1= /r/objects/pack-#2.idx= \
+         /r/refs/ /r/refs/topic="
+    );
+    assert_eq!(problems, ["/r/objects", "/r/objects/a"]);
+
+    let backup = "touch /r/data/#1; touch /r/index/#2; touch /r/snapshots/#3";
+    let (listing, problems) = undo_in_repository(RESTIC, backup, "touch /r/snapshots/4");
+    assert_eq!(
+        listing,
+        "/r/ /r/config= /r/data/ /r/data/#1= /r/index/ /r/index/#2= /r/snapshots/ /r/snapshots/4="
+    );
+    assert_eq!(problems, ["/r/data", "/r/index"]);
+}
+
+#[test]
+fn other_changes_to_objects_are_undone() {
+    let objects = "mkdir /r/objects/a; put /r/objects/a/#1 good";
+    let git = &format!("{GIT}; {objects}");
+    let other = &format!("mkdir /r; mkdir /r/objects; {objects}");
+    let replace_file = "put /r/objects/a/new bad; mv /r/objects/a/new /r/objects/a/#1";
+    let replace_folder = "rmtree /r/objects/a; mkdir /r/objects/a; put /r/objects/a/#1 bad";
+    let lock = "put /r/objects/a/#1.locked bad; rm /r/objects/a/#1";
+
+    for (repository, bens, anns) in [
+        (git, "touch /r/objects/a/#2", "touch /elsewhere"),
+        (git, replace_file, "touch /r/refs/topic"),
+        (git, replace_folder, "touch /r/refs/topic"),
+        (git, lock, "touch /r/refs/topic"),
+        (other, "touch /r/objects/a/#2", "touch /r/other"),
+    ] {
+        let (listing, problems) = undo_in_repository(repository, bens, anns);
+        let objects = listing.split(' ').filter(|entry| entry.contains('#'));
+        assert_eq!(Vec::from_iter(objects), ["/r/objects/a/#1=good"], "{bens}");
+        assert_eq!(problems, [""; 0], "{bens}");
+    }
+}
