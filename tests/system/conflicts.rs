@@ -200,17 +200,33 @@ fn a_mount_and_a_synced_folder_list_the_same_conflicts() {
         }
         differences.join("\n")
     };
-    for (env, root) in [
+    let devices = [
         (&folder, &roots[1]),
         (&mount, &roots[0]),
         (&first.env, &first.path("")),
-    ] {
-        assert!(
-            eventually(|| differences(env, root).is_empty()),
-            "{root:?}\n{}",
-            differences(env, root)
-        );
+    ];
+    let assert_no_differences = || {
+        for (env, root) in devices {
+            assert!(
+                eventually(|| differences(env, root).is_empty()),
+                "{root:?}\n{}",
+                differences(env, root)
+            );
+        }
+    };
+    assert_no_differences();
+
+    // `sed -i` replaces the conflict copy, which does not resolve its conflict.
+    shell(&roots[0], "", "sed -i s/ben/merged/ mount/0/a?\\(*");
+    shell(&roots[1], "", "sed -i s/ben/merged/ folder/0/a?\\(*");
+    push(&mount);
+    sync();
+    for (_, root) in devices {
+        let merged = || shell(root, "", "cat */0/* | grep -c merged || true");
+        assert!(eventually(|| merged() == "2\n"), "{root:?}");
     }
+    assert_no_differences();
+
     process.stop();
     world.shut_down(vec![first]);
 }

@@ -282,6 +282,11 @@ impl KvCatalog {
 
         let saves = saves::recognize(&mut txn)?;
         documents::follow_changes(&mut txn, &saves)?;
+        if let Some(hooks) = txn.hooks {
+            for (old, save) in saves.values().filter(|(_, save)| save.is_complete) {
+                hooks.file_saved(&mut txn, *old, save.successor, &save.location)?;
+            }
+        }
         let mut times = times::apply_accepted(&mut txn)?;
         times.extend((commit.at.0..=ended_at.0).skip(1).map(Timestamp));
         authors::record_author(&mut txn, times)?;

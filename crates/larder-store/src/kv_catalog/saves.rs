@@ -17,7 +17,7 @@ use super::txn::{DeviceTime, Txn};
 use crate::catalog::{Author, Catalog, CatalogChange, RawTable, is_backup_name};
 use larder_core::{ErrorKind, Location, NameTiming, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 /// The longest time between the steps of one save.
 const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
@@ -70,7 +70,7 @@ struct Vacancy {
 }
 
 /// The saves that a commit has begun or completed, with their old files, by index of the change.
-pub(super) type SavesByChange = HashMap<usize, (NodeId, Save)>;
+pub(super) type SavesByChange = BTreeMap<usize, (NodeId, Save)>;
 
 /// Returns the saves that have replaced `node`, newest first. A file can have several, because it
 /// can have several names.

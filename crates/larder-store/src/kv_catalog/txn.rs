@@ -23,6 +23,10 @@ pub trait TxnHooks {
     /// Called when a draft has lost its name.
     fn draft_removed(&self, txn: &mut Txn<'_>, at: &Location) -> Result<()>;
 
+    /// Called at the end of a commit that completes a [save](super::saves), in which the file `new`
+    /// has taken the name `at` from `old`.
+    fn file_saved(&self, txn: &mut Txn<'_>, old: NodeId, new: NodeId, at: &Location) -> Result<()>;
+
     /// Returns folders that a purge must keep regardless of [`TxnHooks::is_needed`].
     fn needed_folders(&self, txn: &Txn<'_>) -> Result<HashSet<NodeId>>;
 

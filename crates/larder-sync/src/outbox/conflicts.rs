@@ -4,7 +4,7 @@
 //! listings carry it like any other change. [`RawTable::Conflicts`] is the device's index of these
 //! records.
 
-use super::{file_removal, keys, queue};
+use super::{dirty, file_removal, keys, queue};
 use larder_core::{Location, NodeId, OutboxStep, Result, Timestamp};
 use larder_device_proto::NewPlace;
 use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
@@ -59,6 +59,45 @@ fn locate(
         original,
         ..conflict.into()
     })
+}
+
+/// Passes the record of the conflict copy `old` on to `new`, which has taken its name `at` in a
+/// save. Editing a copy does not resolve its conflict, however the editor writes the file.
+pub(super) fn follow_save(
+    txn: &mut Txn<'_>,
+    old: NodeId,
+    new: NodeId,
+    at: &Location,
+) -> Result<()> {
+    let Some(record) = txn.record(RawTable::Conflicts, &keys::node_record(old))? else {
+        return Ok(());
+    };
+    let mut shared = SharedConflict::decode(&record)?;
+    let Some(theirs) = shared.conflict.theirs() else {
+        return Ok(());
+    };
+
+    // As long as an editor keeps the old file as its backup, it may still put that file back.
+    if txn.find_node(old)?.is_some_and(|old| old.nlink > 0) {
+        return Ok(());
+    }
+
+    // A copy has left its name to the other version, so deleting the copy looks like a save too.
+    let is_other_version = new == theirs || shared.original.as_ref() == Some(at);
+    let key = keys::node_record(new);
+    let has_own_conflict = txn.record(RawTable::Conflicts, &key)?.is_some()
+        || txn.xattr(new, CONFLICT_XATTR)?.is_some();
+    if is_other_version || has_own_conflict {
+        return Ok(());
+    }
+
+    // Only the device that saved the file tells the others. The old record stays for an undo.
+    shared.conflict.ours = new;
+    if dirty::node_flag(txn, new)?.is_some() {
+        store_and_queue(txn, new, Some(shared.encode()))
+    } else {
+        txn.set_record(RawTable::Conflicts, &key, Some(shared.encode()))
+    }
 }
 
 fn store_and_queue(txn: &mut Txn<'_>, node: NodeId, record: Option<Vec<u8>>) -> Result<()> {

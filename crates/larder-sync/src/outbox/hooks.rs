@@ -2,7 +2,7 @@
 //! operation.
 
 use super::{conflicts, dirty, file_removal, keys, link_counts, marks, queue, times};
-use larder_core::{Location, Node, NodeId, Result};
+use larder_core::{ErrorKind, Location, Node, NodeId, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, TxnHooks};
 use std::collections::HashSet;
@@ -17,6 +17,14 @@ impl TxnHooks for DeviceHooks {
 
     fn draft_removed(&self, txn: &mut Txn<'_>, at: &Location) -> Result<()> {
         dirty::unmark_name(txn, at)
+    }
+
+    fn file_saved(&self, txn: &mut Txn<'_>, old: NodeId, new: NodeId, at: &Location) -> Result<()> {
+        match conflicts::follow_save(txn, old, new, at) {
+            // A damaged record must not keep its file from being saved.
+            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(()),
+            outcome => outcome,
+        }
     }
 
     fn needed_folders(&self, txn: &Txn<'_>) -> Result<HashSet<NodeId>> {

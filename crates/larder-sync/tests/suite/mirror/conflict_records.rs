@@ -3,13 +3,14 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
-use larder_core::{NodeId, Timestamp};
+use larder_core::{NodeId, NodeKind, Timestamp};
 use larder_device_proto::NewPlace;
 use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 #[test]
@@ -177,6 +178,95 @@ fn every_device_lists_a_conflict_until_one_resolves_it() {
     for device in [&one, &two, &three] {
         assert_eq!(listed(device), []);
     }
+}
+
+/// Returns two devices that list a conflict between `file` and `file (conflict)`.
+fn devices_in_conflict(server: &Arc<Server>) -> [Device; 2] {
+    let devices = [Device::new(server), Device::new(server)];
+    for (device, content) in devices.iter().zip(1..) {
+        replace(device, ROOT, "file", content);
+    }
+    for device in devices.iter().chain(&devices) {
+        listed(device);
+    }
+    devices
+}
+
+fn copies(conflicts: Vec<Conflict>) -> Vec<NodeId> {
+    conflicts.iter().map(|conflict| conflict.ours).collect()
+}
+
+#[test]
+fn a_conflict_stays_listed_when_an_editor_replaces_its_copy() -> larder_core::Result<()> {
+    const COPY: &str = "file (conflict)";
+    const BACKUP: &str = "file (conflict)~";
+    let save = |device: &Device, editor: &str, content: u8| {
+        if editor == "gedit" {
+            return Ok(replace(device, ROOT, COPY, content));
+        }
+        device.rename((ROOT, COPY), (ROOT, BACKUP))?;
+        let saved = device.create_node(ROOT, COPY, Some(content));
+        device.remove(ROOT, BACKUP)?;
+        saved
+    };
+
+    for editor in ["gedit", "vim"] {
+        let server = Server::new();
+        let [one, two] = devices_in_conflict(&server);
+
+        save(&one, editor, 3)?;
+        let saved = save(&one, editor, 4)?;
+        assert_eq!(copies(one.mirror.conflicts()?), [saved], "{editor}, unsent");
+        let three = Device::new(&server);
+        for device in [&one, &two, &three] {
+            assert_eq!(copies(listed(device)), [saved], "{editor}");
+        }
+
+        three.run(listed(&three)[0].delete_op())?;
+        for device in [&three, &one, &two] {
+            assert_eq!(listed(device), [], "{editor}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_conflict_stays_listed_when_its_copy_is_replaced_on_the_server() {
+    let server = Server::new();
+    let devices = devices_in_conflict(&server);
+
+    server.remove(ROOT, "file (conflict)");
+    let saved = server.create(ROOT, "file (conflict)", NodeKind::File);
+    for device in &devices {
+        assert_eq!(copies(listed(device)), [saved]);
+    }
+}
+
+#[test]
+fn both_edits_of_a_conflict_copy_are_listed() {
+    let server = Server::new();
+    let [one, two] = devices_in_conflict(&server);
+    let edited = one.lookup(ROOT, "file (conflict)");
+    one.write(edited, 3).expect("the file is written");
+    one.settle();
+
+    let saved = replace(&two, ROOT, "file (conflict)", 4);
+    for device in [&two, &one] {
+        let listed: BTreeSet<_> = copies(listed(device)).into_iter().collect();
+        assert_eq!(listed, BTreeSet::from([edited, saved]));
+    }
+}
+
+#[test]
+fn deleting_a_new_conflict_copy_ends_its_conflict() -> larder_core::Result<()> {
+    let server = Server::new();
+    let [one, two] = devices_in_conflict(&server);
+
+    two.remove(ROOT, "file (conflict)")?;
+    for device in [&two, &one] {
+        assert_eq!(listed(device), []);
+    }
+    Ok(())
 }
 
 #[test]
