@@ -5,8 +5,8 @@ use crate::support::disk::text;
 use crate::support::eventually;
 use crate::support::http::JSON;
 use crate::support::mount::can_mount;
-use crate::support::process::ProcessOutput;
-use crate::support::server::{Server, TestEnv};
+use crate::support::process::{self, ProcessOutput};
+use crate::support::server::{PASSWORD, Server, TestEnv};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -63,6 +63,38 @@ fn a_folder_is_synced_or_a_problem_until_it_is_removed() {
     assert_eq!(device.env.json(&["folders"], TIMEOUT_SECS), json!([]));
     assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
     assert!(eventually(|| device.env.background.ids().is_empty()));
+}
+
+#[test]
+fn a_link_into_a_folder_with_unsent_changes_comes_with_a_warning() {
+    let env = TestEnv::new();
+    let server = env.start();
+    server.client().ok("MKCOL", "/dav/home/docs2", &[], b"");
+    let device = Device::new(server.address());
+    device.write("private", "private");
+    device.write("public", "public");
+    device.sync(&["--keep"]);
+    device.push().ok();
+    let url = format!("http://{}", server.address());
+    let warns = |path: &str| {
+        let arguments = ["share", "add", "--yes", "--server", &url, path];
+        let output = process::start(&mut device.env.command(&arguments))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS);
+        output.ok().stderr.contains("may have unsent changes")
+    };
+
+    device.larder(&["pause"]).ok();
+    fs::remove_file(device.path("private")).expect("the file is deleted");
+    let paths = ["home", "home/docs", "home/docs/public", "home/docs2"];
+    assert_eq!(paths.map(warns), [true, true, true, false]);
+
+    device.larder(&["resume"]).ok();
+    device.push().ok();
+    assert!(!warns("home/docs"));
+
+    device.larder(&["stop"]).ok();
+    assert!(warns("home/docs"));
 }
 
 #[test]

@@ -6,13 +6,15 @@ use super::{format_expiry, parse_expiry, parse_size};
 use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
-use crate::{prompt, screen, target};
+use crate::{device_process, escape, prompt, screen, target};
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorCode, Result};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_rest_proto::{NewShare, Project, Share, ShareKind};
+use larder_device::credentials::RegisteredServer;
+use larder_device::folders;
+use larder_rest_proto::{DeviceFolder, FolderState, NewShare, Project, Share, ShareKind};
 use larder_services::generate_password;
 use larder_system::clock::tick;
 use serde_json::{Value, json};
@@ -122,6 +124,7 @@ impl ShareArgs {
         match self.command {
             ShareCommand::Add(args) => {
                 check_sent(context, &args.path, &target)?;
+                warn_of_unsent_folders(context, &server, &target);
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
@@ -134,6 +137,7 @@ impl ShareArgs {
             }
             ShareCommand::Show { path } => {
                 check_sent(context, &path, &target)?;
+                warn_of_unsent_folders(context, &server, &target);
                 show_own(context, server, &shares_path, &target.path)?;
             }
             ShareCommand::List { .. } => {
@@ -239,6 +243,62 @@ fn check_sent(context: &CliContext, argument: &str, target: &ProjectPath) -> Res
         screen::pause();
     }
     Ok(())
+}
+
+/// Warns of each synced or published folder that a link to `target` covers, and that may have unsent
+/// changes. Unlike a mount, a folder cannot tell which of its files are unsent, so refusing would
+/// block every link during a long upload.
+fn warn_of_unsent_folders(context: &CliContext, server: &ApiServer, target: &ProjectPath) {
+    let Some(login) = server.login() else { return };
+    match unsent_folders(context, login, target) {
+        Ok(folders) => {
+            for folder in folders {
+                eprintln!(
+                    "larder: {} may have unsent changes ({}), so the link can show files that you \
+                     have deleted or edited there",
+                    escape::line(&folder.local_path),
+                    folder.state
+                );
+            }
+        }
+        Err(error) => eprintln!(
+            "larder: cannot check synced folders for unsent changes: {}",
+            escape::line(&error.to_string())
+        ),
+    }
+}
+
+/// Returns the folders that overlap `target`, and that are not up to date even after a push.
+fn unsent_folders(
+    context: &CliContext,
+    login: &RegisteredServer,
+    target: &ProjectPath,
+) -> Result<Vec<DeviceFolder>> {
+    let store = device_process::locate(context, login)?;
+    let shared = Path::new("/").join(&target.path);
+    let mut covered = folders::stored(&store.data)?;
+    covered.retain(|folder| {
+        let remote = Path::new(&folder.remote);
+        [&folder.project, &folder.project_name].contains(&&target.project)
+            && (shared.starts_with(remote) || remote.starts_with(&shared))
+    });
+    let list_unsent = || {
+        let mut listed = context.folders_of(&store)?;
+        listed.retain(|listed| {
+            let path = Path::new(&listed.local_path);
+            listed.state != FolderState::UpToDate
+                && covered.iter().any(|folder| folder.local == path)
+        });
+        Ok(listed)
+    };
+
+    // A push scans every folder, so it would make a large one busy for no reason.
+    if covered.is_empty() || list_unsent()?.is_empty() {
+        return Ok(Vec::new());
+    }
+    // If the push fails, the states say so.
+    let _ = client::send_to_running(&store, &ControlRequest::Push { wait_ms: 0 });
+    list_unsent()
 }
 
 fn confirm_whole_project(project: &str) -> Result<()> {
