@@ -662,11 +662,8 @@ fn an_offline_device_can_move_a_file_and_move_it_back() {
     household.shut_down();
 }
 
-#[test]
-fn an_offline_device_can_swap_files_between_projects() {
-    let Some(household) = Household::start(Frontend::DeviceMount) else {
-        return;
-    };
+/// Pauses the laptop, and edits and swaps the files `plan` of two projects.
+fn swap_plans_offline(household: &Household) {
     household.put("home/plan", "north");
     household.put("photos/plan", "east");
     let laptop = &household.laptop;
@@ -677,14 +674,50 @@ fn an_offline_device_can_swap_files_between_projects() {
     laptop.mv("home/plan", "photos/aside");
     laptop.mv("photos/plan", "home");
     laptop.mv("photos/aside", "photos/plan");
+}
 
-    laptop.run(&["resume"]).ok();
-    laptop.run(&["push", "--wait"]).ok();
-    household.assert_files(&[
-        ("home/plan", Some("west")),
-        ("photos/plan", Some("south")),
-        ("photos/aside", None),
-    ]);
+const SWAPPED_PLANS: [(&str, Option<&str>); 3] = [
+    ("home/plan", Some("west")),
+    ("photos/plan", Some("south")),
+    ("photos/aside", None),
+];
+
+#[test]
+fn an_offline_device_can_swap_files_between_projects() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    swap_plans_offline(&household);
+
+    household.laptop.run(&["resume"]).ok();
+    household.laptop.run(&["push", "--wait"]).ok();
+    household.assert_files(&SWAPPED_PLANS);
+    household.shut_down();
+}
+
+#[test]
+fn swapped_files_survive_full_projects_and_a_restart() {
+    let Some(mut household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    let set_quotas = |server: &Server, bytes: u64| {
+        let body = json!({ "quota": bytes }).to_string();
+        for url in ["/api/projects/home", "/api/projects/photos"] {
+            server.client().ok("PATCH", url, &[JSON], body.as_bytes());
+        }
+    };
+    swap_plans_offline(&household);
+    set_quotas(&household.server, 1);
+
+    household.laptop.run(&["resume"]).ok();
+    let pushed = household.laptop.run(&["push", "--wait", "--timeout", "3"]);
+    assert_ne!(pushed.code(), 0, "{pushed}");
+    household.laptop.mount.stop();
+    household.laptop.mount = Device::mount(&household.laptop.env, &household.laptop.proxy);
+
+    set_quotas(&household.server, MIB as u64);
+    household.laptop.run(&["push", "--wait"]).ok();
+    household.assert_files(&SWAPPED_PLANS);
     household.shut_down();
 }
 
