@@ -272,14 +272,16 @@ fn report(world: &World, authors: &[Author], stored: &StoredState) {
         .for_each(|author| println!("  outcomes: {:?}", author.outcomes));
 }
 
-/// Copies all data directories and logs of a round to the folder in `LARDER_TORTURE_KEEP`, for
-/// debugging.
-fn save_artifacts(world: &World, seed: u64) {
-    let Some(to) = support::setting("LARDER_TORTURE_KEEP") else {
-        return;
-    };
-    let folder = Path::new(&to).join(seed.to_string());
+/// Keeps all data directories and logs of a failed round, because its seed rarely fails again.
+fn save_artifacts(world: &World, authors: &[Author], seed: u64) {
+    let name = format!("torture-{seed}-{}", std::process::id());
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     fs::create_dir_all(&folder).expect("the folder is created");
+    for author in authors {
+        let file = folder.join(format!("writer-{}.log", author.label));
+        fs::write(file, &author.log).expect("the file is written");
+    }
+
     let envs = [
         (&world.server_env, "server"),
         (&world.devices[0].env, "A"),
@@ -372,7 +374,7 @@ fn round(seed: u64, seconds: u64, has_large_uploads: bool) -> Findings {
         repository.commits()
     );
     if !findings.is_empty() {
-        save_artifacts(&world, seed);
+        save_artifacts(&world, &authors, seed);
     }
     findings
 }

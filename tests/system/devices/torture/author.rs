@@ -8,6 +8,7 @@
 use super::record::{self, Id};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::time::UNIX_EPOCH;
 
 /// Size and origin of a content.
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ fn may_have_taken_effect(error: &io::Error) -> bool {
 
 /// The state of a writer.
 pub struct Author {
-    label: char,
+    pub label: char,
     number: u64,
     /// The writer's contents that must exist somewhere.
     pub required: BTreeMap<Id, Written>,
@@ -47,6 +48,8 @@ pub struct Author {
     pub outcomes: BTreeMap<String, u64>,
     /// Reports of reads that returned bytes which were never written.
     pub corrupt_reads: Vec<String>,
+    /// A line for each operation, to explain a failed round.
+    pub log: String,
 }
 
 impl Author {
@@ -59,7 +62,14 @@ impl Author {
             acknowledged: 0,
             outcomes: BTreeMap::new(),
             corrupt_reads: Vec::new(),
+            log: String::new(),
         }
+    }
+
+    /// Adds a line to the log, with the Unix time in seconds.
+    pub fn note(&mut self, text: &str) {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        self.log += &format!("{now:.3} {text}\n");
     }
 
     /// Returns a new content with this many records.
@@ -104,6 +114,7 @@ impl Author {
     }
 
     fn release(&mut self, inode: u64) {
+        self.note(&format!("gave up the contents of inode {inode}"));
         for id in self.by_inode.remove(&inode).unwrap_or_default() {
             self.required.remove(&id);
         }
@@ -112,6 +123,7 @@ impl Author {
     /// Records that a content was acknowledged. `inode` is the inode number of its file, if the
     /// file has one on this machine.
     pub fn record_write(&mut self, inode: Option<u64>, id: Id, records: u64, note: String) {
+        self.note(&format!("{id} is in inode {inode:?}: {note}"));
         self.acknowledged += 1;
         self.required.insert(id, Written { records, note });
         if let Some(inode) = inode {
@@ -128,6 +140,7 @@ impl Author {
 
     /// Counts the outcome of an operation.
     pub fn count(&mut self, outcome: String) {
+        self.note(&outcome);
         *self.outcomes.entry(outcome).or_default() += 1;
     }
 

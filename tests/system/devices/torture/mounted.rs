@@ -241,6 +241,7 @@ impl MountWriter {
 
     /// Renames `from` to `to`, which is replaced.
     fn rename_over(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        self.author.note(&format!("renaming {from:?} to {to:?}"));
         let inode = |path: &Path| path.symlink_metadata().map(|metadata| metadata.ino());
         match replaced_inode(inode(from), inode(to))? {
             Some(target) => self.author.overwrite(target, || fs::rename(from, to)),
@@ -271,6 +272,8 @@ impl MountWriter {
     }
 
     fn remove(&mut self, path: &Path) -> io::Result<()> {
+        self.author.note(&format!("removing {path:?}"));
+
         // Only read a conflict copy if it is cached. If its content is not on this device, it has
         // already been sent to the server.
         if is_conflict_copy(path) && is_cached(path) {
@@ -284,6 +287,7 @@ impl MountWriter {
     fn move_folder(&mut self, root: &Path) -> io::Result<()> {
         let from = self.folder(root);
         let to = self.folder(root);
+        self.author.note(&format!("moving {from:?} to {to:?}"));
         fs::rename(from, to)
     }
 
