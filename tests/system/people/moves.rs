@@ -715,7 +715,7 @@ fn swapped_files_survive_full_projects_and_a_restart() {
     household.laptop.mount.stop();
     household.laptop.mount = Device::mount(&household.laptop.env, &household.laptop.proxy);
 
-    set_quotas(&household.server, MIB as u64);
+    set_quotas(&household.server, MIB);
     household.laptop.run(&["push", "--wait"]).ok();
     household.assert_files(&SWAPPED_PLANS);
     household.shut_down();
