@@ -334,9 +334,15 @@ impl Copier<'_> {
         let Some(newest) = newest.filter(|newest| newest.entries.epoch == epoch) else {
             return Ok(false);
         };
+
+        // The copy may have lost that entry too, and know its content only from the hint.
         let name = manifest::entry_name(epoch, newest.entries.last);
-        let copied = primaries::look_up_bytes(self.target, &name)?;
-        Ok(copied.is_ok() && copied == primaries::look_up_bytes(self.source, &name)?)
+        let original = match primaries::look_up(self.source, &name)? {
+            Ok(BackupEntry::Manifest(manifest)) => (manifest.time, manifest.end),
+            Ok(BackupEntry::Delta { time, end, .. }) => (time, end),
+            Err(_) => return Ok(false),
+        };
+        Ok(original == (newest.time, newest.end))
     }
 
     /// Copies the restore points before `newest`, except for those that `previous` shows to be in

@@ -79,6 +79,29 @@ fn verifying_a_copy_repairs_damage_in_any_object() -> Result<()> {
 }
 
 #[test]
+fn a_copy_without_its_marker_and_its_last_entry_is_still_recognized() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..4);
+    let target = MemoryObjects::new();
+    copy(&store, &target)?;
+    let other_drive = Machine::new().open();
+    fill(&other_drive, 0..4);
+    flush(&other_drive);
+
+    for prefix in ["owner/", "state/"] {
+        let last = target.names(prefix).pop().expect("the copy has one");
+        target.remove(&last);
+    }
+    assert_copy_is_refused(&other_drive, &target);
+
+    let report = backup(&store).verify_copy(Arc::new(target.clone()), &mut |_| ())?;
+    assert_eq!((report.repaired, report.damaged), (2, Vec::new()));
+    assert_eq!(copied_files(&machine, &target), files(&store));
+    Ok(())
+}
+
+#[test]
 fn verifying_an_old_copy_keeps_its_state_and_reports_what_cannot_be_repaired() -> Result<()> {
     let machine = Machine::without_retention();
     let store = machine.open();
