@@ -45,7 +45,12 @@ fn restore_after_any_request_yields_a_past_state() {
     // The digest of the last state known to be backed up.
     let mut backed_up = None;
     for round in 0..scaled(6) {
-        write_random_files(&store, &mut drive, 1 + random.below(3), &mut random);
+        let earlier_segments = machine.segments();
+        let mut states = vec![drive.clone()];
+        for _ in 0..=random.below(3) {
+            write_random_files(&store, &mut drive, 1, &mut random);
+            states.push(drive.clone());
+        }
         match round % 6 {
             1 => store.checkpoint().expect("the index is written"),
             2 | 5 => drop(collect(&store)),
@@ -55,6 +60,12 @@ fn restore_after_any_request_yields_a_past_state() {
             }
             _ => {}
         }
+
+        // A backup that is two whole segments behind stores a manifest after each segment.
+        let mut new_segments = machine.segments();
+        new_segments.retain(|path| !earlier_segments.contains(path));
+        let is_far_behind = new_segments.len() >= 2;
+
         let digest = store.digest().ok();
         offload(&store);
         if round % 3 == 2 {
@@ -67,10 +78,10 @@ fn restore_after_any_request_yields_a_past_state() {
             {
                 Ok(restored) => {
                     assert!(
-                        [backed_up, digest].contains(&restored.digest().ok()),
+                        is_far_behind || [backed_up, digest].contains(&restored.digest().ok()),
                         "round {round}"
                     );
-                    files(&restored);
+                    assert!(states.contains(&files(&restored)), "round {round}");
                 }
                 Err(error) => {
                     assert!(
