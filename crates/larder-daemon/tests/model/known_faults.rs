@@ -59,6 +59,11 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["phone Save", "laptop Save", "Trash", "PutBack"],
     },
     Signature {
+        name: "moved folder that looks empty, and is deleted in its new place too",
+        invariants: &[Invariant::AllSentIsTrue],
+        kinds: &["folder Move", "laptop Delete", "PushOnce", "laptop Delete"],
+    },
+    Signature {
         name: "link to a folder that a late move has passed through",
         invariants: &[Invariant::FolderLinksComeBack],
         kinds: &["laptop Move", "laptop Delete", "Share", "phone Delete"],
@@ -244,5 +249,21 @@ fn known_fault_a_move_to_a_lost_project_is_put_back_although_its_name_is_taken()
         transfer(Anna, "home/a/x.txt", &in_split(2, "z.txt")),
         write(Anna, "home/a/x.txt"),
         Operation::Server(Command::RestoreServer),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(AllSentIsTrue)")]
+fn known_fault_a_moved_folder_shows_its_files_although_their_deletion_is_unsent() {
+    let copy = Edit::Copy("home/x.txt".into(), "home/b/y.txt".into());
+    replay([
+        sync(Anna),
+        Operation::Sync(Client::Folder(Ben)),
+        move_to(Client::Folder(Ben), "home/a/b", "home/b/c"),
+        Operation::Sync(Client::Folder(Ben)),
+        Operation::Edit(Client::Laptop(Anna), copy),
+        delete(Client::Laptop(Anna), "home/a"),
+        Operation::Laptop(Anna, LaptopEvent::PushOnce),
+        delete(Client::Laptop(Anna), "home/b"),
     ]);
 }

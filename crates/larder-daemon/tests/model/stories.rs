@@ -1325,3 +1325,35 @@ fn any_offline_moves_between_projects_are_sent() {
         replay(operations);
     }
 }
+
+#[test]
+fn an_undo_brings_back_a_moved_folder_only_if_it_was_deleted_in_its_new_project() {
+    let move_out = [
+        Operation::Server(Command::Split("home/a".into())),
+        Operation::Server(Command::Move(in_split(0, "b"), "home/c".into())),
+    ];
+    let move_on = [Operation::Server(Command::Split("home/c".into()))];
+    let deletion = [delete(Client::Phone(Ben), "home/c")];
+    let project = project(&in_split(0, "")).to_owned();
+    let undo = [Operation::Server(Command::Undo(project, Anna, FIRST_STEP))];
+
+    for (between, is_back) in [(&[][..], false), (&move_on, false), (&deletion, true)] {
+        let tree = tell_from_start([&move_out, between, &undo].concat()).outcome;
+        let tree = tree.expect("the invariants hold");
+        assert_eq!(tree.has_path(&in_split(0, "b/z.txt")), is_back);
+    }
+}
+
+#[test]
+fn a_deleted_folder_needs_quota_for_the_files_that_were_deleted_just_before() {
+    let history = play([
+        rename(Anna, "home/a/b", "home/c"),
+        delete(Client::Laptop(Anna), "home/c/z.txt"),
+        sync(Anna),
+        Operation::Server(Command::Limit("home".into(), 0)),
+        delete(Client::Phone(Ben), "home/c"),
+        Operation::Server(Command::Undelete("home/c".into())),
+    ]);
+    let tree = history.outcome.expect("the invariants hold");
+    assert!(!tree.has_path("home/c"));
+}

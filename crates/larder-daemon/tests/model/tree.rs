@@ -171,7 +171,13 @@ impl Tree {
     }
 
     pub fn has_folder(&self, id: &FolderId) -> bool {
-        self.folders.values().flatten().any(|own| own == id)
+        self.path_of(id).is_some()
+    }
+
+    pub fn path_of(&self, id: &FolderId) -> Option<&str> {
+        let mut folders = self.folders.iter();
+        let (path, _) = folders.find(|(_, own)| own.as_ref() == Some(id))?;
+        Some(path)
     }
 
     /// Returns the folders at or above `path`.

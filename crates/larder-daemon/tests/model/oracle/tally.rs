@@ -28,6 +28,8 @@ pub enum Excuse {
     DiskFull,
     /// The path, or a folder above it, has moved to another project.
     Split,
+    /// The folder has moved to another project and was deleted there, so it is not a duplicate.
+    DeletedAfterMove,
     /// The path's folder no longer exists, or the path itself has moved.
     Displaced,
     /// A selective sync rule hides the path, or something in it.

@@ -6,10 +6,11 @@ use crate::folder::IGNORE_PATTERN;
 use crate::operation::{Client, Command, User};
 use crate::oracle::{Checked, Comeback, Excuse, Invariant, check_files};
 use crate::server::{actor, listen};
-use crate::tree::{Content, FILE_BYTES, Tree, in_project, is_within, parent, project};
+use crate::tree::{Content, FILE_BYTES, FolderId, Tree, in_project, is_within, parent, project};
 use larder_core::{ErrorCode, ErrorKind, MINUTE_NS, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
 use std::collections::BTreeSet;
+use std::ops::RangeBounds;
 
 impl World {
     pub(super) fn command(&mut self, command: &Command, number: u32) -> Checked<bool> {
@@ -177,8 +178,28 @@ impl World {
 
     /// Returns the contents that an undo or a restore of `root` may need room for.
     fn earlier_contents(&self, root: &str) -> Vec<Content> {
-        let files = self.past.values().flat_map(|(_, tree)| tree.files_in(root));
-        let files: BTreeSet<_> = files.collect();
+        self.contents_during(root, ..)
+    }
+
+    /// Returns a content for each file that was in `root` during `period`. The folders of that
+    /// name count under their other names too, because one sync can move a folder and then delete a
+    /// file in it.
+    fn contents_during(&self, root: &str, period: impl RangeBounds<Timestamp>) -> Vec<Content> {
+        let states = self.past.values().filter(|(time, _)| period.contains(time));
+        let trees: Vec<&Tree> = states.map(|(_, tree)| tree).collect();
+        let folders: BTreeSet<&FolderId> = trees
+            .iter()
+            .filter_map(|tree| tree.folders.get(root)?.as_ref())
+            .collect();
+
+        let mut files = BTreeSet::new();
+        for tree in trees {
+            let other_names = folders.iter().filter_map(|id| tree.path_of(id));
+            for name in other_names.chain([root]) {
+                let inside = tree.files_in(name);
+                files.extend(inside.map(|(path, content)| (&path[name.len()..], content)));
+            }
+        }
         files.into_iter().map(|(_, content)| content).collect()
     }
 
@@ -298,13 +319,9 @@ impl World {
 
         let mut excuse = self.restore_excuse(path, path, step);
         // A folder also brings back what was deleted from it in the minute before its own deletion.
-        let recent = self
-            .past
-            .range(..=step)
-            .map(|(_, state)| state)
-            .filter(|(time, _)| time.0 >= self.past[&step].0.0 - MINUTE_NS);
-        let files: BTreeSet<_> = recent.flat_map(|(_, tree)| tree.files_in(path)).collect();
-        let bytes = files.iter().map(|(_, own)| own.size_bytes()).sum();
+        let start = Timestamp(self.past[&step].0.0 - MINUTE_NS);
+        let files = self.contents_during(path, start..=self.past[&step].0);
+        let bytes = files.iter().map(|own| own.size_bytes()).sum();
         if self.quotas.may_reject(ADMIN, project(path), bytes, &before) {
             excuse = excuse.or(Some(Excuse::OverQuota));
         }
@@ -345,9 +362,17 @@ impl World {
                     && self
                         .tree
                         .files_in(path)
-                        .all(|(_, own)| !moved.contains(&own))
+                        .all(|(_, own)| !moved.versions.contains(&own))
             });
-            Invariant::SplitsAreFinal.check(is_final, || format!("{found:?} is back"))?;
+            let is_deleted = !before.has_folder(&moved.destination)
+                && moved.versions.is_disjoint(&before.contents());
+            let invariant = Invariant::SplitsAreFinal;
+            match found {
+                Some((path, _)) if !is_final && is_deleted => {
+                    invariant.excuse(Excuse::DeletedAfterMove, path, None)
+                }
+                _ => invariant.check(is_final, || format!("{found:?} is back"))?,
+            }
         }
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);

@@ -25,6 +25,7 @@ use backups::Backup;
 use documents::Document;
 use errors::Attempt;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
+use moves::MovedFolder;
 use parking_lot::MutexGuard;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,8 +81,7 @@ pub struct World {
     /// The laptops that had unsent changes when they were revoked.
     pub held: BTreeMap<User, Held>,
     /// The folders that have left their projects, unless a late change has brought back their path.
-    /// Each has the versions of the files that moved with it.
-    split_folders: BTreeMap<Option<FolderId>, BTreeSet<Content>>,
+    split_folders: BTreeMap<Option<FolderId>, MovedFolder>,
     /// The split folders that a single sync may have brought back and deleted again.
     revived_folders: BTreeSet<Option<FolderId>>,
     /// The devices that have not finished a sync since they or the server came from a backup.

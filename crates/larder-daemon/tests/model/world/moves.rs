@@ -4,9 +4,17 @@ use super::errors::Attempt;
 use super::{ADMIN, World};
 use crate::operation::{Client, User};
 use crate::oracle::{Checked, Excuse, check_files};
-use crate::tree::{Content, Tree, in_project, moved, parent, project};
+use crate::tree::{Content, FolderId, Tree, in_project, moved, parent, project};
 use larder_core::Result;
 use std::collections::BTreeSet;
+
+/// A folder that has moved to another project.
+pub(super) struct MovedFolder {
+    /// The folder that has its files, after any further moves.
+    pub(super) destination: FolderId,
+    /// The versions of the files that moved with it.
+    pub(super) versions: BTreeSet<Content>,
+}
 
 impl World {
     /// Returns true if a laptop has nothing to send, and means the same nodes as the server.
@@ -68,9 +76,18 @@ impl World {
         self.look_at(ADMIN)?;
         check_files(&self.tree, &before.files_after_move(from, to))?;
 
+        let folder_at = |path: &str| self.tree.folders[path].clone().expect("it has an id");
+        for earlier in self.split_folders.values_mut() {
+            if let Some(path) = before.path_of(&earlier.destination) {
+                earlier.destination = folder_at(&moved(path, from, to));
+            }
+        }
         if let Some(id) = before.folders.get(from) {
-            let versions = self.versions_in(before, from);
-            self.split_folders.insert(id.clone(), versions);
+            let folder = MovedFolder {
+                destination: folder_at(to),
+                versions: self.versions_in(before, from),
+            };
+            self.split_folders.insert(id.clone(), folder);
         }
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);
