@@ -2,11 +2,11 @@
 //! end. A *content* is the data of one write: a sequence of records that all carry the same unique
 //! id.
 //!
-//! Every acknowledged content must exist somewhere, unless its own author replaced or removed it on
-//! the machine where it was created. In that case it may never have reached any other machine.
+//! Every acknowledged content must exist somewhere, unless its own author changed or removed its
+//! file while the device had unsent changes of that file.
 
 use super::record::{self, Id};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::UNIX_EPOCH;
 
@@ -40,8 +40,6 @@ pub struct Author {
     number: u64,
     /// The writer's contents that must exist somewhere.
     pub required: BTreeMap<Id, Written>,
-    /// The writer's contents, by the inode of their file.
-    by_inode: HashMap<u64, Vec<Id>>,
     /// Number of acknowledged contents.
     pub acknowledged: u64,
     /// Number of attempted operations, by outcome.
@@ -58,7 +56,6 @@ impl Author {
             label,
             number: 0,
             required: BTreeMap::new(),
-            by_inode: HashMap::new(),
             acknowledged: 0,
             outcomes: BTreeMap::new(),
             corrupt_reads: Vec::new(),
@@ -82,53 +79,30 @@ impl Author {
         (id, record::content(id, records))
     }
 
-    /// Runs an operation that changes or removes the file `inode`. If it fails, the content of the
-    /// file must still exist, unless the outcome is unclear.
+    /// Runs an operation that changes or removes a file, of which the device may not have sent the
+    /// bytes `unsent`. If the operation fails, they must still exist, unless the outcome is unclear.
     pub fn overwrite<T>(
         &mut self,
-        inode: u64,
+        unsent: &[u8],
         operation: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
+        self.check_read("an unsent file", unsent);
         let outcome = operation();
         if outcome.as_ref().err().is_none_or(may_have_taken_effect) {
-            self.release(inode);
+            for id in record::ids_in(unsent).unwrap_or_default().keys() {
+                if self.required.remove(id).is_some() {
+                    self.note(&format!("gave up {id}"));
+                }
+            }
         }
         outcome
     }
 
-    /// Like [`Author::overwrite`], for a conflict copy with this content. The drive moved the
-    /// content into the copy, so its inode differs from the inode of the file that this writer
-    /// wrote.
-    pub fn overwrite_copy<T>(
-        &mut self,
-        body: &[u8],
-        operation: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
-        let outcome = operation();
-        if outcome.as_ref().err().is_none_or(may_have_taken_effect) {
-            let ids = record::ids_in(body).unwrap_or_default().into_keys();
-            ids.filter(|id| id.author == self.label)
-                .for_each(|id| drop(self.required.remove(&id)));
-        }
-        outcome
-    }
-
-    fn release(&mut self, inode: u64) {
-        self.note(&format!("gave up the contents of inode {inode}"));
-        for id in self.by_inode.remove(&inode).unwrap_or_default() {
-            self.required.remove(&id);
-        }
-    }
-
-    /// Records that a content was acknowledged. `inode` is the inode number of its file, if the
-    /// file has one on this machine.
-    pub fn record_write(&mut self, inode: Option<u64>, id: Id, records: u64, note: String) {
-        self.note(&format!("{id} is in inode {inode:?}: {note}"));
+    /// Records that a content was acknowledged.
+    pub fn record_write(&mut self, id: Id, records: u64, note: String) {
+        self.note(&format!("{id}: {note}"));
         self.acknowledged += 1;
         self.required.insert(id, Written { records, note });
-        if let Some(inode) = inode {
-            self.by_inode.entry(inode).or_default().push(id);
-        }
     }
 
     /// Checks content that was read.

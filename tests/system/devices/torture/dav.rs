@@ -108,8 +108,7 @@ impl DavClient {
         let (id, body) = self.author.content(records);
         let response = self.client.send("PUT", path, &[], &body)?;
         if response.is_success() {
-            self.author
-                .record_write(None, id, records, format!("PUT {path}"));
+            self.author.record_write(id, records, format!("PUT {path}"));
         }
         Ok(response)
     }

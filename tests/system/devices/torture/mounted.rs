@@ -3,13 +3,13 @@
 
 use super::author::{Author, FOLDERS, NAMES};
 use super::record::RECORD_BYTES;
-use super::views::is_conflict_copy;
+use larder_drive::LocalState;
 use larder_testkit::Random;
-use rustix::fs::getxattr;
+use rustix::fs::{CWD, RenameFlags, getxattr, renameat_with};
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsRawFd, IntoRawFd};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -38,26 +38,50 @@ fn close(file: File) -> io::Result<()> {
     }
 }
 
-/// Given the results of looking up the inodes of a rename's source and target, returns the inode
-/// that the rename replaces, or `None` if it replaces nothing.
-fn replaced_inode(from: io::Result<u64>, to: io::Result<u64>) -> io::Result<Option<u64>> {
-    let from = from?;
-    match to {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // Propagate any other error, so that the rename is skipped. A device that was paused may
-        // fail this lookup and still carry out the rename.
-        to => to.map(|to| (to != from).then_some(to)),
+/// Returns true if a file may have content that the server lacks.
+fn is_unsent(path: &Path) -> io::Result<bool> {
+    let mut state = [0; 32];
+    let len = getxattr(path, "user.larder.state", &mut state[..])?;
+    let sent = [
+        LocalState::Available,
+        LocalState::Partial,
+        LocalState::OnlineOnly,
+    ];
+    Ok(sent
+        .iter()
+        .all(|sent| state[..len] != *sent.label().as_bytes()))
+}
+
+/// Returns the bytes of a file if it is unsent, and otherwise none. Only its bytes tell which
+/// contents a file has, because conflicts and restarts change inode numbers.
+fn unsent_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    if is_unsent(path)? {
+        fs::read(path)
+    } else {
+        Ok(Vec::new())
     }
 }
 
-/// Returns true if all bytes of a file are on this machine.
-fn is_cached(path: &Path) -> bool {
-    let mut percent = [0; 8];
-    match getxattr(path, "user.larder.percent", &mut percent[..]) {
-        Ok(len) => percent[..len] == *b"100",
-        // Only devices have this attribute.
-        Err(_) => true,
+/// Opens a file to overwrite it, and also returns its [`unsent_bytes`].
+fn open_to_overwrite(path: &Path, options: &OpenOptions) -> io::Result<(File, Vec<u8>)> {
+    // If a conflict moves the open content into a copy, the descriptor has the original's state.
+    let was_unsent = match is_unsent(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        checked => checked?,
+    };
+    let file = options.open(path)?;
+
+    let mut unsent = Vec::new();
+    if was_unsent || is_unsent(&path_of(&file))? {
+        (&file).read_to_end(&mut unsent)?;
+        (&file).rewind()?;
     }
+    Ok((file, unsent))
+}
+
+/// Returns a path that leads to an open file or folder, whatever happens to its name.
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 impl MountWriter {
@@ -108,9 +132,7 @@ impl MountWriter {
             // The folder underneath the mount has no project in it.
             self.mount_root = Some(File::open(&self.mount).ok()?);
         }
-        self.mount_root
-            .as_ref()
-            .map(|mount_root| PathBuf::from(format!("/proc/self/fd/{}", mount_root.as_raw_fd())))
+        self.mount_root.as_ref().map(path_of)
     }
 
     fn folder(&mut self, root: &Path) -> PathBuf {
@@ -173,25 +195,21 @@ impl MountWriter {
 
     fn put(&mut self, path: &Path, description: &str) -> io::Result<()> {
         let mut options = OpenOptions::new();
-        let opened = options.write(true).create(true).truncate(false).open(path);
-        let file = match opened {
+        options.read(true).write(true).create(true).truncate(false);
+        let (file, unsent) = match open_to_overwrite(path, &options) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(path.parent().expect("the path has a parent"))?;
-                options.open(path)?
+                open_to_overwrite(path, &options)?
             }
             opened => opened?,
         };
-        let inode = file.metadata()?.ino();
-        self.author.overwrite(inode, || file.set_len(0))?;
+        self.author.overwrite(&unsent, || file.set_len(0))?;
+
         let record_count = self.random_record_count();
         let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.record_write(
-            Some(inode),
-            id,
-            record_count,
-            format!("{description} {}", path.display()),
-        );
+        let note = format!("{description} {}", path.display());
+        self.author.record_write(id, record_count, note);
         Ok(())
     }
 
@@ -201,51 +219,43 @@ impl MountWriter {
 
     fn append(&mut self, path: &Path) -> io::Result<()> {
         let file = OpenOptions::new().append(true).open(path)?;
-        let inode = file.metadata()?.ino();
         let record_count = 1 + self.random.below(3);
         let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.record_write(
-            Some(inode),
-            id,
-            record_count,
-            format!("appended to {}", path.display()),
-        );
+        let note = format!("appended to {}", path.display());
+        self.author.record_write(id, record_count, note);
         Ok(())
     }
 
     /// Overwrites some records, or truncates the file.
     fn change(&mut self, path: &Path) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).open(path)?;
-        let metadata = file.metadata()?;
-        let record_count = metadata.len() / RECORD_BYTES as u64;
-        let index = self.random.below(record_count + 1);
+        let (file, unsent) = open_to_overwrite(path, OpenOptions::new().read(true).write(true))?;
+        let record_count = file.metadata()?.len() / RECORD_BYTES as u64;
+        let offset = self.random.below(record_count + 1) * RECORD_BYTES as u64;
         if self.random.below(5) == 0 {
-            self.author
-                .overwrite(metadata.ino(), || file.set_len(index * RECORD_BYTES as u64))?;
+            self.author.overwrite(&unsent, || file.set_len(offset))?;
             return close(file);
         }
+
         let (id, body) = self.author.content(1);
-        self.author.overwrite(metadata.ino(), || {
-            file.write_all_at(&body, index * RECORD_BYTES as u64)
-        })?;
+        self.author
+            .overwrite(&unsent, || file.write_all_at(&body, offset))?;
         self.finish(file, &[])?;
-        self.author.record_write(
-            Some(metadata.ino()),
-            id,
-            1,
-            format!("changed {}", path.display()),
-        );
+        let note = format!("changed {}", path.display());
+        self.author.record_write(id, 1, note);
         Ok(())
     }
 
     /// Renames `from` to `to`, which is replaced.
     fn rename_over(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.author.note(&format!("renaming {from:?} to {to:?}"));
-        let inode = |path: &Path| path.symlink_metadata().map(|metadata| metadata.ino());
-        match replaced_inode(inode(from), inode(to))? {
-            Some(target) => self.author.overwrite(target, || fs::rename(from, to)),
-            None => fs::rename(from, to),
+        match unsent_bytes(to) {
+            // Someone else may move one of this writer's unsent files there at this moment.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
+            }
+            _ if from == to => fs::rename(from, to),
+            unsent => self.author.overwrite(&unsent?, || fs::rename(from, to)),
         }
     }
 
@@ -273,15 +283,8 @@ impl MountWriter {
 
     fn remove(&mut self, path: &Path) -> io::Result<()> {
         self.author.note(&format!("removing {path:?}"));
-
-        // Only read a conflict copy if it is cached. If its content is not on this device, it has
-        // already been sent to the server.
-        if is_conflict_copy(path) && is_cached(path) {
-            let body = fs::read(path)?;
-            return self.author.overwrite_copy(&body, || fs::remove_file(path));
-        }
-        let inode = path.symlink_metadata()?.ino();
-        self.author.overwrite(inode, || fs::remove_file(path))
+        let unsent = unsent_bytes(path)?;
+        self.author.overwrite(&unsent, || fs::remove_file(path))
     }
 
     fn move_folder(&mut self, root: &Path) -> io::Result<()> {
@@ -324,21 +327,4 @@ impl MountWriter {
         }
         Ok(())
     }
-}
-
-#[test]
-fn rename_is_skipped_unless_its_target_is_known() {
-    let timed_out = || Err(io::Error::from_raw_os_error(libc::ETIMEDOUT));
-    assert!(
-        replaced_inode(Ok(1), timed_out()).is_err() && replaced_inode(timed_out(), Ok(2)).is_err()
-    );
-    assert_eq!(
-        replaced_inode(Ok(1), Ok(2)).expect("both are known"),
-        Some(2)
-    );
-    assert_eq!(replaced_inode(Ok(1), Ok(1)).expect("both are known"), None);
-    assert_eq!(
-        replaced_inode(Ok(1), Err(io::ErrorKind::NotFound.into())).expect("the name is free"),
-        None
-    );
 }
