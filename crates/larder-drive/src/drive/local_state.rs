@@ -37,14 +37,32 @@ impl Drive {
         }
     }
 
+    /// Returns true if the node's last name was removed on this machine.
+    ///
+    /// # Errors
+    /// `NotFound` if the node has been purged.
+    pub(crate) fn is_removed_locally(&self, id: NodeId) -> Result<bool> {
+        loop {
+            let node = self.catalog().node(id)?;
+            if node.nlink > 0 || self.is_removed_on_server(id)? {
+                return Ok(false);
+            }
+
+            // The server may have restored the node between those two reads.
+            if self.catalog().node(id)? == node {
+                return Ok(true);
+            }
+        }
+    }
+
     /// Returns the files with changes that only a mount can see, usually because an application has
     /// not closed them yet. On a device, these changes are not in the outbox.
     pub fn unpublished_files(&self) -> Result<Vec<NodeId>> {
         let mut files = Vec::new();
         for id in self.files_in_use().unpublished() {
             // The changes to a file that was deleted locally are never published.
-            let has_name = existing(self.catalog().node(id))?.is_some_and(|node| node.nlink > 0);
-            if (has_name || self.is_removed_on_server(id)?) && !self.is_sqlite_index(id) {
+            let is_removed = existing(self.is_removed_locally(id))?.unwrap_or(true);
+            if !is_removed && !self.is_sqlite_index(id) {
                 files.push(id);
             }
         }

@@ -272,14 +272,13 @@ impl WorkingFile {
     /// Also returns false for a file that was purged from the catalog without a local unlink,
     /// because its changes go to a separate file.
     pub(super) fn is_removed(&self) -> Result<bool> {
-        let catalog = self.shared.drive.catalog();
         let Some(id) = self.commit_target() else {
             return Ok(false);
         };
-        let Some(node) = existing(catalog.node(id))? else {
-            return Ok(!self.was_purged());
-        };
-        Ok(node.nlink == 0 && !self.shared.drive.is_removed_on_server(id)?)
+        match existing(self.shared.drive.is_removed_locally(id))? {
+            Some(is_removed) => Ok(is_removed),
+            None => Ok(!self.was_purged()),
+        }
     }
 
     /// Returns the operations that revive `folder` and its deleted ancestors, topmost first.

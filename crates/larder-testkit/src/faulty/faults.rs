@@ -45,6 +45,7 @@ pub struct Faults {
     /// While true, the store reports every chunk as offloaded.
     pub is_offloaded: Arc<AtomicBool>,
     pub(super) after_outbox_read: Arc<OneShotHook>,
+    pub(super) before_removal_read: Arc<OneShotHook>,
     pub(super) before_commit: Arc<OneShotHook>,
 }
 
@@ -85,6 +86,11 @@ impl Faults {
     /// change between that read and the caller's next step.
     pub fn after_next_outbox_read(&self, hook: Box<dyn FnOnce() + Send>) {
         *self.after_outbox_read.0.lock() = Some(hook);
+    }
+
+    /// Runs `hook` once, right before a mirror next reads which side has removed a node.
+    pub fn before_next_removal_read(&self, hook: Box<dyn FnOnce() + Send>) {
+        *self.before_removal_read.0.lock() = Some(hook);
     }
 
     /// Runs `hook` once, right before the next [`Catalog::commit`](larder_store::Catalog::commit).

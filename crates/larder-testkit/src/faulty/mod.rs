@@ -139,6 +139,13 @@ impl<S: Catalog> Catalog for Faulty<S> {
 }
 
 impl<S: Catalog> CatalogRecords for Faulty<S> {
+    fn record(&self, table: RawTable, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if table == RawTable::Removals {
+            self.faults.before_removal_read.run();
+        }
+        self.read()?.record(table, key)
+    }
+
     fn records_page(
         &self,
         table: RawTable,
@@ -161,7 +168,7 @@ impl<S: Catalog> CatalogRecords for Faulty<S> {
             .map(|page| self.counted(page))
     }
 
-    larder_store::forward_catalog!(this => this.read()?; record, versioned_record);
+    larder_store::forward_catalog!(this => this.read()?; versioned_record);
 }
 
 impl<S: Catalog> CatalogHistory for Faulty<S> {

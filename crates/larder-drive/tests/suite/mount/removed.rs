@@ -5,7 +5,7 @@
 use super::device::{Device, is_missing};
 use super::name;
 use super::world::{RDONLY, RDWR, ROOT};
-use larder_core::NodeKind;
+use larder_core::{NodeKind, Result};
 use larder_drive::{MakeKind, RenameFlags, Xattr};
 use larder_store::catalog::{Attrs, OutboxStep, Unlink};
 use larder_store::{Catalog, Op};
@@ -310,6 +310,29 @@ fn a_file_removed_by_the_server_during_a_commit_is_restored() {
         (device.names_with_conflicts(1), device.uploaded("x")),
         (vec!["x".to_owned()], b"minere".to_vec())
     );
+}
+
+#[test]
+fn fsync_stores_a_file_that_the_server_restores_at_that_moment() -> Result<()> {
+    let device = Device::new();
+    let (node, handle) = device.create("x", b"before");
+    device.settle(&[]);
+    device.server.remove(ROOT, "x");
+    device.pull();
+    device.write(handle, b"mine");
+
+    let restoring = device.clone();
+    device.faults.before_next_removal_read(Box::new(move || {
+        let to = (ROOT, name("x"));
+        let restored = restoring.server.run(Op::Undelete { node, to });
+        restored.expect("the server restores the file");
+        restoring.pull();
+    }));
+    device.mount.fsync(handle)?;
+
+    device.push();
+    assert_eq!(device.uploaded("x"), b"minere");
+    Ok(())
 }
 
 #[test]
