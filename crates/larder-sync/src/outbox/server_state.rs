@@ -3,6 +3,9 @@
 //!
 //! `dirty` tracks those changes. A node with local changes keeps its last name even if the server
 //! has removed it, and the name is then fetched again later.
+//!
+//! A clean node loses even a dirty name, because the steps of that name concern other nodes. Once
+//! the node is deleted, lookups would not find such a name, but no new node could take it.
 
 use super::outdated::Item;
 use super::{Mark, conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
@@ -183,18 +186,15 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Removes the old name of a node that now has only one. The old name may have stayed because of a
-/// local change that the server had not acknowledged.
+/// Removes the old name of a clean node that now has only one. The old name may have stayed because
+/// of a local change that the server had not acknowledged.
 fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()> {
     let (Some(old), Some(new)) = (&before.name, &updated.name) else {
         return Ok(());
     };
     let has_moved = (before.parent, old) != (updated.parent, new)
         && (updated.is_folder() || updated.nlink <= 1);
-    if has_moved
-        && txn.entry(before.parent, old)? == Some(updated.id)
-        && !dirty::is_name_dirty(txn, before.parent, old)?
-    {
+    if has_moved && txn.entry(before.parent, old)? == Some(updated.id) {
         txn.record_former_name(before.parent, old, updated, txn.at());
         link_counts::remove_name(txn, before.parent, old.clone(), updated)?;
     }
@@ -448,12 +448,11 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId, reported_names: &HashSet<Location>)
 
     if let Some(name) = node.name.clone()
         && txn.entry(node.parent, &name)? == Some(id)
-        && !dirty::is_name_dirty(txn, node.parent, &name)?
     {
         remove_name_of_gone(txn, (node.parent, name), &node, reported_names)?;
     }
     for (parent, name) in txn.links(id)? {
-        if txn.entry(parent, &name)? == Some(id) && !dirty::is_name_dirty(txn, parent, &name)? {
+        if txn.entry(parent, &name)? == Some(id) {
             remove_name_of_gone(txn, (parent, name.clone()), &node, reported_names)?;
             node.parent = parent;
             node.name = Some(name);

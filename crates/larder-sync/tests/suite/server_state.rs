@@ -156,6 +156,41 @@ fn folders_that_form_a_cycle_are_purged() {
 }
 
 #[test]
+fn a_node_that_is_gone_frees_its_name_although_an_unsent_step_mentions_that_name() {
+    let kinds = [NodeKind::Folder, NodeKind::File];
+    for (kind, last_name) in kinds
+        .into_iter()
+        .flat_map(|kind| [(kind, "a"), (kind, "b")])
+    {
+        let fixture = Fixture::new();
+        fixture.create_node(ROOT, "a", NodeKind::File);
+        fixture.run_local(Op::Unlink {
+            parent: ROOT,
+            name: name("a"),
+            mode: Unlink::File,
+        });
+        let theirs = fixture.create_node(ROOT, "a", kind);
+        let node = fixture.0.catalog().node(theirs).expect("the node exists");
+        let node = Node {
+            name: Some(name(last_name)),
+            version: node.version + 1,
+            ..node
+        };
+        fixture.apply_server_change(RemoteChange::Name {
+            parent: ROOT,
+            name: name(last_name),
+            node: Some(Box::new(NodeWithXattrs::new(node, Vec::new()))),
+        });
+        fixture.apply_server_change(RemoteChange::Gone(theirs));
+
+        let ours = fixture.new_id();
+        fixture.run_local(create(ours, ROOT, "a", kind));
+        let found = fixture.0.catalog().lookup(ROOT, &name("a"));
+        assert_eq!(found.expect("the name exists").id, ours);
+    }
+}
+
+#[test]
 fn file_moved_to_a_locally_taken_name_is_not_removed() {
     for reports_new_name_first in [false, true] {
         let fixture = Fixture::new();
