@@ -255,7 +255,7 @@ fn warn_of_unsent_folders(context: &CliContext, server: &ApiServer, target: &Pro
             for folder in folders {
                 eprintln!(
                     "larder: {} may have unsent changes ({}), so the link can show files that you \
-                     have deleted or edited there",
+                     have deleted or edited there; check `larder folders` before you send it",
                     escape::line(&folder.local_path),
                     folder.state
                 );
