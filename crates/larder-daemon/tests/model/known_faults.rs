@@ -10,6 +10,7 @@ use crate::oracle::Invariant;
 use crate::stories::{
     delete, in_split, move_to, rename, replay, save, sync, transfer, trash, write,
 };
+use crate::tree::project;
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -95,6 +96,26 @@ const SIGNATURES: &[Signature] = &[
             "Transfer",
             "RestoreServer",
         ],
+    },
+    Signature {
+        name: "undo of a move whose files have left the moved folder",
+        invariants: &[Invariant::SplitsAreFinal],
+        kinds: &["Split", "Move", "Move", "Delete", "Undo"],
+    },
+    Signature {
+        name: "restore from the trash after a restore of the server",
+        invariants: &[Invariant::UncontestedChangesArrive],
+        kinds: &["Trash", "phone Delete", "RestoreServer", "PutBack"],
+    },
+    Signature {
+        name: "lost project after a restart",
+        invariants: &[Invariant::UncontestedChangesArrive],
+        kinds: &["BackUp", "Split", "RestoreServer", "Crash"],
+    },
+    Signature {
+        name: "move onto an excluded folder that the server has deleted",
+        invariants: &[Invariant::NoUnexpectedErrors],
+        kinds: &["Split", "Hide", "phone Delete", "laptop Move"],
     },
 ];
 
@@ -265,5 +286,62 @@ fn known_fault_a_moved_folder_shows_its_files_although_their_deletion_is_unsent(
         delete(Client::Laptop(Anna), "home/a"),
         Operation::Laptop(Anna, LaptopEvent::PushOnce),
         delete(Client::Laptop(Anna), "home/b"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(SplitsAreFinal)")]
+fn known_fault_an_undo_skips_the_files_that_outlive_their_moved_folder() {
+    let project = project(&in_split(0, "")).to_owned();
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        Operation::Server(Command::Move(in_split(0, "b"), "home/b".into())),
+        move_to(Client::Phone(Ben), "home/b/z.txt", "home/z.txt"),
+        delete(Client::Phone(Ben), "home/b"),
+        Operation::Server(Command::Undo(project, Anna, FIRST_STEP + 1)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(UncontestedChangesArrive)")]
+fn known_fault_a_folder_from_the_trash_is_complete_after_a_restore_of_the_server() {
+    replay([
+        sync(Anna),
+        trash(Anna, "home/a"),
+        delete(Client::Phone(Ben), "home/a"),
+        Operation::Server(Command::BackUp),
+        sync(Anna),
+        Operation::Server(Command::RestoreServer),
+        sync(Anna),
+        Operation::Desktop(Anna, DesktopAction::PutBack("home/a".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(UncontestedChangesArrive)")]
+fn known_fault_a_laptop_remembers_a_lost_project_after_a_restart() {
+    replay([
+        Operation::Server(Command::BackUp),
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Ben),
+        Operation::Server(Command::RestoreServer),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Crash),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(NoUnexpectedErrors)")]
+fn known_fault_a_move_onto_a_deleted_excluded_folder_gets_a_clear_error() {
+    replay([
+        sync(Anna),
+        Operation::Server(Command::Split("home/a/b".into())),
+        rename(Anna, "home/a/b", "home/c"),
+        Operation::Server(Command::Move("home/a".into(), in_split(1, "a"))),
+        save(Client::Phone(Anna), "home/a/y.txt", SaveStyle::Replace),
+        Operation::Laptop(Anna, LaptopEvent::Hide("home/a".into())),
+        sync(Anna),
+        delete(Client::Phone(Anna), "home/a"),
+        rename(Anna, "home/c", "home/a"),
     ]);
 }
