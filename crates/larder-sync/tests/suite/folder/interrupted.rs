@@ -210,6 +210,23 @@ fn lost_response_causes_no_conflict_or_resurrection() {
 }
 
 #[test]
+#[should_panic(expected = "the deleted file is back")]
+fn known_fault_a_copy_that_an_interrupted_run_took_for_a_rename_can_be_deleted() {
+    let (server, [one, other]) = devices(["draft", "list"]);
+    one.write("letter", "draft");
+    one.sync();
+    one.remove("draft");
+    one.sync();
+
+    other.write("list", "changed");
+    server.loses_response.store(true, Ordering::Relaxed);
+    assert!(other.try_sync().is_err());
+    other.remove("letter");
+    other.sync();
+    assert!(!other.path("letter").exists(), "the deleted file is back");
+}
+
+#[test]
 fn following_a_rename_after_a_killed_run_causes_no_conflict() {
     let (_, [one, other]) = devices(["draft", "list"]);
     one.rename("draft", "letter");
