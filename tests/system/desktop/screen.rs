@@ -76,6 +76,8 @@ impl Desktop {
         const STATUS_BAR_TOP: usize = 900;
         let mut found = None;
         self.wait_until(&format!("the icon of {name:?}"), || {
+            // Thunar sometimes selects the first file, and a selected name is not recognized.
+            self.sh("xdotool mousemove 900 600 click 1");
             let mut places = self.find_all(name).into_iter();
             found = places.find(|(_, y)| *y < STATUS_BAR_TOP);
             found.is_some()
