@@ -79,7 +79,7 @@ pub use clock::Clock;
 pub use components::{DriveDeps, DriveSettings};
 pub use device_rules::{
     DeviceRules, FilteredCatalog, MoveMethod, MovedPath, NodePath, Placements, StoredRules,
-    Subtree, unmoved_rules, was_carried,
+    Subtree, removal_time, unmoved_rules, was_carried,
 };
 pub use drive::changes::Destination;
 pub use drive::commits::{Commits, ForwardingProbe};

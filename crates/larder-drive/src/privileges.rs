@@ -30,7 +30,7 @@ use crate::conflict::CONFLICT_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
 use larder_core::{Error, GENERATION_XATTR, Node, NodeContent, NodeId, NodeKind, Result, existing};
-use larder_store::catalog::record_keys::REVIVED_XATTR;
+use larder_store::catalog::record_keys::{REMOVED_XATTR, REVIVED_XATTR};
 use larder_store::catalog::{Attrs, XattrMode};
 use larder_store::{Catalog, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -185,6 +185,7 @@ fn check_name(op: &Op) -> Result<()> {
     let is_hidden = [
         CONFLICT_XATTR,
         GENERATION_XATTR,
+        REMOVED_XATTR,
         REVIVED_XATTR,
         OLD_TRASH_XATTR,
     ]

@@ -340,6 +340,46 @@ fn the_link_of_a_trashed_file_does_not_serve_the_next_file_with_its_name() {
 }
 
 #[test]
+fn a_folder_that_stays_for_its_excluded_files_loses_its_links_until_it_is_restored() {
+    let Some(world) = start_world() else { return };
+    let server = &world.server_env;
+    fs::write(doc(server, "album/b.raw"), "excluded").expect("the file is written");
+    let laptop = Laptop::start(&world);
+    let [root, album] = [laptop.env.project_root(), doc(&laptop.env, "album")];
+    let root = root.display().to_string();
+    let exclude = ["rules", "--in", &root, "add", "exclude *.raw"];
+    laptop.env.run(&exclude, TIMEOUT_SECS).ok();
+    let works = |link: &str| {
+        laptop.push();
+        let download = curl(world.server(), &format!("{link}/b.raw"), &[]);
+        !download.stdout.ends_with("404")
+    };
+
+    let (_, first) = share(server, &["home/docs/album"]);
+    trash(&laptop.env, &album);
+    assert!(!works(&first));
+    assert_eq!(read(server, "album/b.raw"), "excluded");
+    restore(&laptop.env, "album");
+    assert!(works(&first));
+
+    // The rest of a deleted folder can be shared again.
+    fs::remove_dir_all(&album).expect("the folder is removed");
+    assert!(!works(&first));
+    let (_, second) = share(server, &["home/docs/album"]);
+    assert!(works(&second));
+
+    // A restore brings back only the links that its own deletion has ended.
+    fs::write(doc(server, "album/c.txt"), "new").expect("the file is written");
+    assert!(eventually(|| album.join("c.txt").exists()));
+    trash(&laptop.env, &album);
+    assert!(!works(&first) && !works(&second));
+    restore(&laptop.env, "album");
+    assert!(!works(&first) && works(&second));
+    laptop.stop();
+    world.shut_down(Vec::new());
+}
+
+#[test]
 fn emptying_the_trash_spares_a_folder_that_was_restored_elsewhere() {
     let Some(world) = start_world() else { return };
     let server = &world.server_env;

@@ -1,6 +1,7 @@
 //! Tests that Larder's own files and excluded files stay on their machine.
 
 use super::{DAV, Device, TIMEOUT_SECS};
+use crate::server::shares::share;
 use crate::support::disk::text;
 use crate::support::eventually;
 use crate::support::http::Client;
@@ -229,6 +230,48 @@ fn excluded_items_of_a_synced_folder_survive_renames() {
     device.write(".larderignore", "");
     device.sync(&["--selective"]);
     assert!(exists(&server, &url("renamed/key")));
+}
+
+#[test]
+fn a_deleted_folder_that_stays_for_its_excluded_files_loses_its_links() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let receive_photo = || {
+        let photo = format!("{DAV}/trip/a.jpg");
+        server.client().ok("PUT", &photo, &[], b"visible");
+        device.sync(&[]);
+    };
+    let delete_folder = || {
+        fs::remove_dir_all(device.path("trip")).expect("the folder is removed");
+        device.sync(&[]);
+    };
+    let raw = format!("{DAV}/trip/a.raw");
+    let works = |link: &str| {
+        let response = server
+            .client()
+            .send("GET", &format!("{link}/a.raw"), &[], b"");
+        response.expect("the server responds").status == 200
+    };
+    device.write(".larderignore", "*.raw");
+    device.write("letter", "stays");
+    fs::create_dir(device.path("trip")).expect("the folder is created");
+    device.sync(&[]);
+    server.client().ok("PUT", &raw, &[], b"excluded");
+    receive_photo();
+    let (_, first) = share(&env, &["home/docs/trip"]);
+    assert!(works(&first));
+
+    delete_folder();
+    assert!(exists(&server, &raw) && !works(&first));
+
+    // Each run tries to delete the folder again, which must not end a newer link.
+    let (_, second) = share(&env, &["home/docs/trip"]);
+    device.sync(&[]);
+    receive_photo();
+    assert!(!works(&first) && works(&second));
+    delete_folder();
+    assert!(!works(&second));
 }
 
 #[test]

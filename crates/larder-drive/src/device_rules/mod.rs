@@ -32,6 +32,7 @@ pub use filtered_catalog::FilteredCatalog;
 pub use moved_rules::{MoveMethod, MovedPath};
 pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;
+pub use removed_folders::removal_time;
 pub use stored_rules::StoredRules;
 
 use crate::database;

@@ -5,11 +5,16 @@
 //!
 //! A mark is a record in [`RawTable::Rules`]. Its key stands for the folder's location, and its
 //! value is the folder's id, so a folder that someone else moves or replaces is visible again.
+//!
+//! The server only learns the time of the removal, from [`REMOVED_XATTR`]. For example, Anna
+//! excludes `*.raw`, shares `trip` by link, and later deletes `trip`. The raw files stay, but the
+//! link no longer serves them.
 
 use super::{NodePath, carried};
 use crate::{Clock, CommitEvent, Frontend, Subscribers};
-use larder_core::{Name, NodeId, Result, existing};
-use larder_store::catalog::{RawTable, records};
+use larder_core::{Name, NodeId, Result, Timestamp, existing};
+use larder_store::catalog::record_keys::REMOVED_XATTR;
+use larder_store::catalog::{RawTable, XattrMode, records};
 use larder_store::{Catalog, CatalogChange, Commit, Durability, Op};
 use std::collections::HashSet;
 
@@ -45,6 +50,34 @@ pub(super) fn marked(catalog: &dyn Catalog, parent: NodeId, name: &Name) -> Resu
     Ok(value.as_deref().and_then(decode))
 }
 
+/// Returns when a device last deleted `folder`, if the folder stayed because of excluded items. The
+/// time is from that device's clock, so it only tells one deletion from another.
+///
+/// # Errors
+/// Catalog errors.
+pub fn removal_time(catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Timestamp>> {
+    Ok(removal_times(catalog, folder)?.first().copied())
+}
+
+/// Returns the times in a folder's [`REMOVED_XATTR`], newest first.
+fn removal_times(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<Timestamp>> {
+    let value = existing(catalog.xattr(folder, REMOVED_XATTR))?.unwrap_or_default();
+    let (times, _) = value.as_chunks();
+    let times = times.iter().map(|time| i64::from_be_bytes(*time));
+    Ok(times.map(Timestamp).collect())
+}
+
+fn removal_times_op(folder: NodeId, times: &[Timestamp]) -> Op {
+    let value: Vec<u8> = times.iter().flat_map(|time| time.0.to_be_bytes()).collect();
+    Op::SetXattr {
+        node: folder,
+        name: REMOVED_XATTR.to_vec(),
+        // Unlike setting an empty value, removing the attribute fails if it is already gone.
+        value: Some(value),
+        mode: XattrMode::Any,
+    }
+}
+
 /// Sets and ends the marks of a drive, and tells its mounts.
 pub(crate) struct RemovedFolders<'a> {
     /// The catalog as the device's rules show it.
@@ -61,6 +94,20 @@ impl RemovedFolders<'_> {
         };
         let is_current = self.current_key(id)? == Some(key(parent, name));
         Ok(is_current.then_some(id))
+    }
+
+    /// Returns the operation that ends the share links of a folder that is being removed.
+    pub(crate) fn end_links_op(&self, folder: NodeId) -> Result<Op> {
+        let mut times = vec![self.clock.now()];
+        times.extend(removal_time(self.catalog, folder)?);
+        Ok(removal_times_op(folder, &times))
+    }
+
+    /// Returns the operation that reverts [`RemovedFolders::end_links_op`]. Links that an earlier
+    /// removal has ended stay dead.
+    pub(crate) fn restore_links_op(&self, folder: NodeId) -> Result<Op> {
+        let times = removal_times(self.catalog, folder)?;
+        Ok(removal_times_op(folder, times.get(1..).unwrap_or_default()))
     }
 
     /// Hides the folder `node`, which the mount with the number `mount` has removed.

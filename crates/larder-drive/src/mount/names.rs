@@ -192,7 +192,7 @@ impl Mount {
     }
 
     /// Removes an empty folder, and returns it as it was before. A folder that holds only excluded
-    /// files disappears from this device, and stays on the server.
+    /// files disappears from this device, and stays on the server without its share links.
     ///
     /// # Errors
     /// `NotFound`; `NotADirectory`; `NotEmpty`; `Locked`.
@@ -207,6 +207,9 @@ impl Mount {
         }
 
         let removed_folders = self.drive.commits().removed_folders();
+        let ops = vec![removed_folders.end_links_op(folder.id)?];
+        self.drive
+            .commit(actor, Vec::new(), ops, Durability::Process)?;
         removed_folders.hide(actor.mount, parent, name, folder.id)?;
         Ok(folder)
     }

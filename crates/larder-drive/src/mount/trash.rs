@@ -251,6 +251,9 @@ impl Mount {
         // A folder with excluded files was only hidden.
         let removed_folders = self.drive.commits().removed_folders();
         if removed_folders.find(parent, &name)? == Some(node) {
+            let ops = vec![removed_folders.restore_links_op(node)?];
+            self.drive
+                .commit(actor, Vec::new(), ops, Durability::Process)?;
             removed_folders.show(parent, name, node)?;
             return Ok(node);
         }

@@ -111,6 +111,9 @@ pub enum LocalMark {
         /// The ctime of the file or symlink that has taken the path, if there is one.
         occupant_ctime: Option<Timestamp>,
     },
+    /// The folder is gone from the device, but stays on the server for its excluded contents. The
+    /// server has been told, and has ended the folder's share links.
+    KeptOnServer,
 }
 
 /// The common state of a path: the last state on which both sides agreed.
@@ -166,6 +169,7 @@ impl CommonState {
     #[must_use]
     pub fn mark_gone(mut self, side: Side) -> Self {
         match side {
+            Side::Local if self.local_mark == Some(LocalMark::KeptOnServer) => {}
             Side::Local => {
                 self.local_mark = Some(LocalMark::Gone {
                     occupant_ctime: None,
@@ -179,7 +183,10 @@ impl CommonState {
     /// Returns true if a run has marked the item as gone on `side`.
     pub fn is_marked_gone(&self, side: Side) -> bool {
         match side {
-            Side::Local => matches!(self.local_mark, Some(LocalMark::Gone { .. })),
+            Side::Local => matches!(
+                self.local_mark,
+                Some(LocalMark::Gone { .. } | LocalMark::KeptOnServer)
+            ),
             Side::Remote => self.is_remote_gone,
         }
     }

@@ -3,6 +3,7 @@
 
 use super::{MemberRecord, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
+use larder_drive::removal_time;
 use larder_rest_proto::ShareKind;
 use larder_store::Catalog;
 use larder_store::catalog::record_keys::settings;
@@ -38,6 +39,9 @@ pub struct ShareLink {
     /// When the link was created.
     #[serde(rename = "made")]
     pub created_at: Timestamp,
+    /// The folder's [`removal_time`] when the link was created. A later removal ends the link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_removal: Option<Timestamp>,
     /// When the link expires, or `None` if it is valid until removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
@@ -82,14 +86,19 @@ impl ShareLink {
     /// Returns the node that the link leads to in its project's catalog. An ordinary link follows
     /// its document to whichever node holds it now. A one-time link stays with the original node.
     ///
-    /// Returns [`NodeId::NOWHERE`] if the link's folder was deleted, and came back only as the path
-    /// to a late change, because nobody has decided to share that folder again.
+    /// Returns [`NodeId::NOWHERE`] if the link's folder was deleted, and only still exists as the
+    /// path to a late change or to excluded items, because nobody has decided to share it again.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
         if let Some(record) =
             catalog.record(RawTable::Settings, &settings::revived_at(self.node))?
             && let Ok(revived_at) = record.try_into()
             && self.created_at.0 < i64::from_be_bytes(revived_at)
         {
+            return Ok(NodeId::NOWHERE);
+        }
+
+        let removal = removal_time(catalog, self.node)?;
+        if removal.is_some() && removal != self.known_removal {
             return Ok(NodeId::NOWHERE);
         }
 

@@ -188,6 +188,7 @@ impl ShareLinks {
             creator: caller.user.clone(),
             app: caller.sharing_app().map(str::to_owned),
             created_at: self.clock.now(),
+            known_removal: larder_drive::removal_time(catalog, document)?,
             expires,
             password_hash,
             downloads_left: *downloads,

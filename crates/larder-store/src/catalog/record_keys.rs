@@ -7,6 +7,14 @@
 /// it empties a folder for removal. Restoring the folder removes the attribute.
 pub const REVIVED_XATTR: &[u8] = b"larder.revived";
 
+/// The hidden extended attribute of a folder that a device has deleted, but that stays on the
+/// server because it holds items which the device excludes. Each such deletion sets a new value,
+/// which ends the folder's earlier share links.
+///
+/// The value is the time of the deletion in nanoseconds, as 8 big-endian bytes. The time of the
+/// previous deletion may follow, so that an Undo can put it back. An empty value means none.
+pub const REMOVED_XATTR: &[u8] = b"larder.removed";
+
 /// Keys in [`RawTable::Settings`](super::RawTable::Settings).
 pub mod settings {
     /// The known time, as two timestamps: the newest clock reading that was accepted, and the

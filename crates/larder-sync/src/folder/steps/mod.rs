@@ -24,6 +24,7 @@ use larder_policy::folder_sync::{
     Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, LocalMark, Row, SideState,
     SyncAction, SyncPlan, TreePath,
 };
+use larder_store::catalog::record_keys::REMOVED_XATTR;
 use std::collections::{HashMap, HashSet};
 
 /// The server's folders that are created in this round.
@@ -459,6 +460,7 @@ impl Round<'_> {
             }
         };
 
+        let mut kept_folders = Vec::new();
         for (change, outcome) in changes.iter().zip(outcomes) {
             match outcome {
                 Ok(())
@@ -473,19 +475,59 @@ impl Round<'_> {
                     JournalRecord::Forgotten(_) => summary.deleted += 1,
                     _ => summary.sent += 1,
                 }),
+                // A deleted folder is kept if it still contains excluded items.
+                Err(error)
+                    if error.kind() == ErrorKind::NotEmpty
+                        && self.rows[&change.path].local == SideState::Gone =>
+                {
+                    kept_folders.push(&change.path);
+                }
                 Err(error) => self.handle_rejection(change, error)?,
+            }
+        }
+        self.end_links(kept_folders)
+    }
+
+    /// Ends the share links of locally deleted folders that stay on the server. Such a folder comes
+    /// up in every round, but only once loses its links, because people may share it again.
+    fn end_links(&self, kept_folders: Vec<&TreePath>) -> Result<()> {
+        let mut changes = Vec::new();
+        for path in kept_folders {
+            let Some(mut base) = self.journal.lock().synced(path).cloned() else {
+                continue;
+            };
+            if base.local_mark == Some(LocalMark::KeptOnServer) {
+                continue;
+            }
+
+            base.local_mark = Some(LocalMark::KeptOnServer);
+            let step = OutboxStep::Xattr {
+                node: NodeId(base.remote.id.number),
+                name: REMOVED_XATTR.to_vec(),
+                value: Some((self.now)().0.to_be_bytes().to_vec()),
+            };
+            changes.push(ServerChange {
+                path: path.clone(),
+                entry: self.writer.entry(vec![step]),
+                on_success: vec![JournalRecord::Synced(path.clone(), base)],
+            });
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+
+        for (change, outcome) in changes.iter().zip(self.commit(&changes)?) {
+            if let Err(error) = outcome {
+                self.tracker.record_failure(&change.path, error)?;
             }
         }
         Ok(())
     }
 
-    /// Handles a change that the server rejected. A failed rename falls back to a copy. A deleted
-    /// folder is kept if it still contains excluded items.
+    /// Handles a change that the server rejected. A failed rename falls back to a copy.
     fn handle_rejection(&self, change: &ServerChange, error: Error) -> Result<()> {
         let is_rename = matches!(change.on_success[..], [JournalRecord::Moved { .. }]);
-        let keeps_folder =
-            error.kind() == ErrorKind::NotEmpty && self.rows[&change.path].local == SideState::Gone;
-        if keeps_folder || (is_rename && !is_server_failure(&error)) {
+        if is_rename && !is_server_failure(&error) {
             return Ok(());
         }
         self.tracker.record_failure(&change.path, error)
@@ -569,7 +611,7 @@ impl Round<'_> {
         let recorded_ctime = match &mut synced.local_mark {
             None => Some(&mut synced.local.ctime),
             Some(LocalMark::Gone { occupant_ctime }) => occupant_ctime.as_mut(),
-            Some(LocalMark::CompareAgain) => None,
+            Some(LocalMark::CompareAgain | LocalMark::KeptOnServer) => None,
         };
         let expected = ChangeToken { ctime, ..before };
         if let Some(recorded_ctime) = recorded_ctime

@@ -2,8 +2,10 @@
 //! Whatever the user has done since, there are no conflicts, no deleted file reappears, and no file
 //! is duplicated.
 
-use super::{Device, devices};
+use super::{Device, devices, name, remote_root};
 use larder_core::Error;
+use larder_drive::removal_time;
+use larder_store::Catalog;
 use larder_testkit::{Random, Request, Server, rounds};
 use std::collections::BTreeMap;
 use std::fs;
@@ -224,6 +226,37 @@ fn known_fault_a_copy_that_an_interrupted_run_took_for_a_rename_can_be_deleted()
     other.remove("letter");
     other.sync();
     assert!(!other.path("letter").exists(), "the deleted file is back");
+}
+
+#[test]
+fn each_deletion_of_a_folder_with_excluded_files_is_recorded_once_despite_an_outage() {
+    for requests in 1..8 {
+        let (server, [one, other]) = devices(["letter", "list"]);
+        other.write(".larderignore", "*.raw");
+        one.write("trip/a.raw", "excluded");
+        one.sync();
+        let trip = server.catalog.lookup(remote_root(&server), &name("trip"));
+        let trip = trip.expect("the folder was sent").id;
+        let removal = || removal_time(&server.catalog, trip).expect("the catalog is intact");
+
+        for photo in ["trip/a.jpg", "trip/b.jpg"] {
+            one.write(photo, "visible");
+            one.sync();
+            other.sync();
+            let before = removal();
+
+            fs::remove_dir_all(other.path("trip")).expect("the folder is removed");
+            disconnect_after(&server, requests);
+            drop(other.try_sync());
+            *server.fault.lock() = None;
+            other.sync();
+            let after = removal();
+            assert_ne!(after, before, "{photo}, after {requests} requests");
+
+            other.sync();
+            assert_eq!(removal(), after, "{photo}, after {requests} requests");
+        }
+    }
 }
 
 #[test]
