@@ -122,9 +122,7 @@ impl Route {
     pub(crate) fn action(&self) -> Option<ProjectAction> {
         match self {
             Route::Rules(_) => None,
-            Route::MissingChunks | Route::UploadChunks | Route::Commits | Route::Ranges => {
-                Some(ProjectAction::Write)
-            }
+            Route::UploadChunks | Route::Commits | Route::Ranges => Some(ProjectAction::Write),
             // A request for the root node can read any chunk of the project. Writers may do that,
             // because they could also read any chunk by committing a file that refers to it.
             Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),

@@ -320,7 +320,7 @@ pub trait Origin: Send + Sync {
     /// Checks that the quota allows another `growth_bytes`, before any chunks are uploaded.
     ///
     /// # Errors
-    /// `NoSpace` if a quota would be exceeded.
+    /// `Denied` for a viewer; `NoSpace` if a quota would be exceeded, which 0 bytes never do.
     fn check_quota(&self, _growth_bytes: u64) -> Result<()> {
         Ok(())
     }

@@ -3,13 +3,12 @@
 
 use crate::SyncDeps;
 use crate::mirror::none_if_gone;
-use larder_core::{ChunkId, ErrorKind, ManifestRoot, Name, NodeId, Result};
+use larder_core::{ChunkId, ManifestRoot, Name, NodeId, Result};
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, Origin};
 use larder_store::catalog::{DirEntry, entries};
 use std::collections::{HashMap, HashSet};
 
 /// Returns the name of a file with cached chunks that `server` lacks, if there is such a file.
-/// Finds nothing for a viewer, who may not ask the server about chunks.
 ///
 /// # Errors
 /// Any error from the server or the store.
@@ -59,9 +58,6 @@ fn ask_server(server: &dyn Origin, mut files: HashMap<ChunkId, Name>) -> Result<
         return Ok(None);
     }
     let ids: Vec<ChunkId> = files.keys().copied().collect();
-    let missing = match server.missing(&ids) {
-        Err(error) if error.kind() == ErrorKind::Denied => return Ok(None),
-        missing => missing?,
-    };
+    let missing = server.missing(&ids)?;
     Ok(missing.first().and_then(|id| files.remove(id)))
 }

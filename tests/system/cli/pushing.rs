@@ -186,7 +186,7 @@ fn rejection_names_the_entry_and_the_reason() {
     );
     let kinds = [
         vic.reserve_id_range().map(drop),
-        vic.missing(&ids[..1]).map(drop),
+        vic.check_quota(0),
         vic.upload(&[Bytes::from_static(b"x")]),
         vic.push(&full_batch[..1]).map(drop),
     ];

@@ -256,17 +256,30 @@ fn logout_keeps_a_project_that_is_gone() {
 }
 
 #[test]
-fn logout_keeps_a_file_that_is_damaged_on_the_server() {
-    let Some(world) = World::new() else { return };
-    let laptop = Laptop::of_anna(&world);
-    let photo = Random::seeded().bytes(20_000);
-    laptop.while_mounted(|home| fs::write(home.join("photo"), &photo).expect("it is written"));
-    laptop.write_and_send();
+fn free_and_logout_keep_a_file_that_is_damaged_on_the_server() {
+    for role in ["editor", "viewer"] {
+        let Some(world) = World::new() else { return };
+        let laptop = Laptop::of_anna(&world);
+        let photo = Random::seeded().bytes(20_000);
+        laptop.while_mounted(|home| fs::write(home.join("photo"), &photo).expect("it is written"));
+        laptop.write_and_send();
+        let body = format!(r#"{{"role":"{role}"}}"#);
+        let mut admin = world.server().client();
+        admin.ok(
+            "PATCH",
+            "/api/projects/home/members/anna",
+            &[JSON],
+            body.as_bytes(),
+        );
 
-    flip_bit(&world.server_env, &photo);
-    world.server_env.run(&["admin", "scrub"], TIMEOUT_SECS);
-    laptop.assert_logout_keeps_diary("the server lacks, such as photo");
-    assert!(fs::read(laptop.env.path("saved/home/photo")).is_ok_and(|saved| saved == photo));
+        flip_bit(&world.server_env, &photo);
+        world.server_env.run(&["admin", "scrub"], TIMEOUT_SECS);
+        laptop.while_mounted(|_| {
+            laptop.run(&["free", "mount/home/photo"]);
+        });
+        laptop.assert_logout_keeps_diary("the server lacks, such as photo");
+        assert!(fs::read(laptop.env.path("saved/home/photo")).is_ok_and(|saved| saved == photo));
+    }
 }
 
 #[test]

@@ -109,7 +109,7 @@ const EXPECTED: [(&str, RequestBody, Row); 34] = [
     (
         "POST /projects/PROJECT/chunks/missing",
         RequestBody::ChunkId,
-        WRITE,
+        READ,
     ),
     ("POST /projects/PROJECT/chunks", RequestBody::Chunk, WRITE),
     (

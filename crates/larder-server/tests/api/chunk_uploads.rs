@@ -244,7 +244,7 @@ fn wrong_media_types_and_methods_are_rejected() {
 fn viewers_and_passwords_cannot_write() {
     let world = World::new();
     let vic = world.device("vic");
-    for path in ["/chunks", "/chunks/missing", "/commits", "/ranges"] {
+    for path in ["/chunks", "/commits", "/ranges"] {
         let problem = world
             .post(&vic, path, BYTES, &[7; 32])
             .assert_problem(403, "denied");

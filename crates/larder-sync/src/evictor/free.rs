@@ -328,16 +328,12 @@ impl Selection {
     }
 }
 
-/// Returns the files of those `chunks` that the server lacks. Finds nothing for a viewer, who
-/// may not ask the server about chunks.
+/// Returns the files of those `chunks` that the server lacks.
 fn lost_files(server: &dyn Origin, chunks: &[(ChunkId, NodeId)]) -> Result<HashSet<NodeId>> {
     let mut lost = HashSet::new();
     for batch in chunks.chunks(MAX_MISSING_QUERY_IDS) {
         let ids: Vec<ChunkId> = batch.iter().map(|(id, _)| *id).collect();
-        let missing: HashSet<ChunkId> = match server.missing(&ids) {
-            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::ReadOnly) => break,
-            missing => missing?.into_iter().collect(),
-        };
+        let missing: HashSet<ChunkId> = server.missing(&ids)?.into_iter().collect();
         let affected = batch.iter().filter(|(id, _)| missing.contains(id));
         lost.extend(affected.map(|(_, file)| *file));
     }

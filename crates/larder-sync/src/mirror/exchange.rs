@@ -8,7 +8,7 @@ use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
 use crate::outbox::{self, Mark, QueueState, Rewrite, databases, keys};
-use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result, existing};
+use larder_core::{Error, ErrorKind, NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::{
     FeedPage, LaterConflict, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
 };
@@ -287,7 +287,7 @@ impl Mirror {
 
     /// Probes for write access with a request that requires it but writes nothing on the server.
     pub(super) fn probe_write_access(&self) -> Result<()> {
-        self.origin.missing(&[ChunkId::from_body(b"")]).map(drop)
+        self.origin.check_quota(0)
     }
 
     /// Reserves a block from a new range.

@@ -403,24 +403,3 @@ fn recovered_copy_can_combine_chunks_from_several_files() {
         .filter_map(|node| remote_content(&server, node));
     assert!(contents.any(is_recovered), "only the lost chunk is missing");
 }
-
-#[test]
-#[should_panic(expected = "a viewer finds the last copy too")]
-fn known_fault_logout_keeps_the_last_copy_of_a_viewer() {
-    let server = Server::new();
-    let chunks = Arc::<MemoryChunks>::default();
-    create_remote_file(&server, &chunks);
-    let first_chunk = [0; CHUNK_BYTES];
-    let id = ChunkId::from_body(&first_chunk);
-    chunks
-        .put(&chunks.lease(), &id, &first_chunk)
-        .expect("the chunk is cached");
-    server.missing_chunks.lock().push(id);
-
-    let device = Device::new(&server, &chunks);
-    let find = || larder_sync::find_last_copy(&device.deps, &*server).expect("the server responds");
-    assert!(find().is_some());
-
-    server.is_read_only.store(true, Ordering::Relaxed);
-    assert!(find().is_some(), "a viewer finds the last copy too");
-}

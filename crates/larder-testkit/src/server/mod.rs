@@ -469,9 +469,6 @@ impl Origin for Server {
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        if self.is_read_only.load(Ordering::Relaxed) {
-            return Err(Error::denied("a viewer may only read"));
-        }
         let missing_chunks = self.missing_chunks.lock();
         let stores_chunks = self.stores_chunks.load(Ordering::Relaxed);
         let is_missing =
@@ -479,7 +476,15 @@ impl Origin for Server {
         Ok(ids.iter().filter(is_missing).copied().collect())
     }
 
+    fn check_quota(&self, _growth_bytes: u64) -> Result<()> {
+        if self.is_read_only.load(Ordering::Relaxed) {
+            return Err(Error::denied("a viewer may only read"));
+        }
+        Ok(())
+    }
+
     fn upload(&self, bodies: &[bytes::Bytes]) -> Result<()> {
+        self.check_quota(0)?;
         self.check(Request::Chunks)?;
         self.missing_chunks
             .lock()
