@@ -16,15 +16,17 @@ use larder_fuse::COMMAND_XATTR;
 use larder_rest_api::RestCall;
 use larder_system::clock::tick;
 use larder_system::source;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::error::Error as _;
 use std::ffi::OsStr;
 use std::fs::{File, TryLockError};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -296,6 +298,10 @@ pub fn request_with_retry(
 /// the lock file.
 pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Result<()> {
     let started = tick();
+    // Kernels before 5.3 have no pidfd, and a PID from another namespace means nothing here, so the
+    // pidfd only ends the pause between two checks of the lock.
+    let pid = exiting_pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+    let mut pidfd = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
     while let Some(holder) = lock_holder(settings)? {
         let should_stop_waiting = match exiting_pid {
             // A different PID means that the process has exited and another one has opened the
@@ -314,9 +320,21 @@ pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Resu
             return Err(Error::unavailable(message)
                 .with_hint("wait for it to exit before you copy or delete the directory"));
         }
-        sleep_briefly();
+
+        match &pidfd {
+            Some(process) if exits_soon(process) => pidfd = None,
+            Some(_) => {}
+            None => sleep_briefly(),
+        }
     }
     Ok(())
+}
+
+/// Waits up to [`POLL_INTERVAL`] for a process to exit. Returns false if it is still running.
+fn exits_soon(pidfd: &OwnedFd) -> bool {
+    let timeout = Timespec::try_from(POLL_INTERVAL).expect("the interval is short");
+    let mut fds = [PollFd::new(pidfd, PollFlags::IN)];
+    retry_on_intr(|| poll(&mut fds, Some(&timeout))) != Ok(0)
 }
 
 /// Returns true if a process has the drive open. A process holds the data directory's lock until
@@ -515,7 +533,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::config::options::GlobalOptions;
-    use rustix::process::{Pid, Signal, kill_process};
+    use rustix::process::{Signal, kill_process};
     use std::os::unix::net::UnixListener;
     use std::process::Command;
 
