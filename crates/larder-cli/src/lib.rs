@@ -212,8 +212,14 @@ pub fn main() -> ExitCode {
 
 /// Parses and runs the command line, and returns the exit code.
 fn run() -> ExitCode {
-    let mut definition = help::apply_layout(Cli::command());
-    let matches = definition.try_get_matches_from_mut(std::env::args_os());
+    let mut definition = Cli::command();
+    let mut matches = definition.try_get_matches_from_mut(std::env::args_os());
+    // Laying out the help of all commands takes longer than many commands do, so it is left until
+    // there is a help page or an error to print.
+    if matches.is_err() {
+        matches = help::apply_layout(Cli::command()).try_get_matches_from(std::env::args_os());
+    }
+
     let (Cli { common, command }, matches) =
         match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
             Ok(parsed) => parsed,
