@@ -1,5 +1,5 @@
 # Builds Larder's container image from source. See docs/guide/container.md.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --bin larder

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # Binaries built on the runner itself would need a newer glibc than Debian 12 has.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6

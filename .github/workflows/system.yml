@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 90
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests need FUSE, loop devices, namespaces and control groups.
       options: --privileged --init --cgroupns=host --volume /dev:/dev
     steps:

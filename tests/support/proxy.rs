@@ -342,7 +342,7 @@ impl Shared {
     fn should_corrupt(&self) -> bool {
         let decrement = |count: u64| count.checked_sub(1);
         self.bytes_to_corrupt
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
             .is_ok()
     }
 }

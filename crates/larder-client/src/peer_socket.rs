@@ -240,7 +240,7 @@ impl SocketTask {
 
         tokio::select! {
             result = session.run() => result,
-            never = self.relist_loop(&unsent_filter) => match never {},
+            never = self.relist_loop(&unsent_filter) => never,
         }
     }
 

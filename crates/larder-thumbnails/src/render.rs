@@ -174,9 +174,8 @@ fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<
         PixelFormat::L8 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L16 => {
             // Reduce each 16-bit sample to its high byte.
-            let high = bytes
-                .chunks_exact(2)
-                .map(|pair| u16::from_ne_bytes([pair[0], pair[1]]) >> 8);
+            let (samples, _) = bytes.as_chunks();
+            let high = samples.iter().map(|pair| u16::from_ne_bytes(*pair) >> 8);
             GrayImage::from_raw(width, height, high.map(|byte| byte as u8).collect())
                 .map(DynamicImage::from)
         }

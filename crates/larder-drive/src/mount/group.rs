@@ -68,7 +68,9 @@ impl GroupBlocks {
             });
 
         let mut map = BlockMap::default();
-        for bytes in stored.unwrap_or_default().chunks_exact(STORED_BLOCK_BYTES) {
+        let stored = stored.unwrap_or_default();
+        let (blocks, _) = stored.as_chunks::<STORED_BLOCK_BYTES>();
+        for bytes in blocks {
             let (project, high_bits) = bytes.split_at(4);
             let project = u32::from_be_bytes(project.try_into().expect("4 bytes were split off"));
             let high_bits = u64::from_be_bytes(high_bits.try_into().expect("8 bytes remain"));

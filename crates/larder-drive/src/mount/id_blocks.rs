@@ -59,10 +59,10 @@ impl IdBlocks {
                 tracing::error!(%error, "failed to load the inode number map");
                 None
             });
-        for block in stored.unwrap_or_default().chunks_exact(8) {
-            map.add(u64::from_be_bytes(
-                block.try_into().expect("the chunk has 8 bytes"),
-            ));
+        let stored = stored.unwrap_or_default();
+        let (blocks, _) = stored.as_chunks();
+        for block in blocks {
+            map.add(u64::from_be_bytes(*block));
         }
         Self {
             drive: Arc::downgrade(drive),

@@ -287,7 +287,7 @@ mod tests {
         let downloads = DownloadCounter::default();
         let left = AtomicU64::new(1);
         let count = || {
-            let taken = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+            let taken = left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                 left.checked_sub(1)
             });
             Ok(taken.is_ok())

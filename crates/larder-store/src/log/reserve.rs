@@ -111,7 +111,7 @@ impl Reserve {
         let spend = |remaining: u64| remaining.checked_sub(len);
         let is_check_due = self
             .bytes_until_check
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_err();
         if !is_check_due {
             return Ok(SpaceCheck::Estimated);

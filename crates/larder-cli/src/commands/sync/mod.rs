@@ -179,7 +179,7 @@ fn attach(
             }
             SyncEvent::Retrying(reply) => {
                 if let Some(error) = reply.into_error() {
-                    failure::report(&error, context.options.json);
+                    let _ = failure::report(&error, context.options.json);
                 }
             }
             SyncEvent::Exiting(pid) => exiting_pid = Some(pid),

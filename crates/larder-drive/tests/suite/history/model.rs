@@ -205,7 +205,8 @@ impl Model {
         let mut paths = vec![String::new()];
         paths.extend(then.keys().cloned());
         let from = self.random.choose(&paths).clone();
-        let to = Some(self.any_path()).filter(|_| !from.is_empty() && self.random.one_in(3));
+        let other_path = self.any_path();
+        let to = (!from.is_empty() && self.random.one_in(3)).then_some(other_path);
         let root = to.as_ref().unwrap_or(&from);
         let restored = match self.f.restore(&from, RestorePoint::At(time), to.as_deref()) {
             Ok(restored) => restored,

@@ -443,14 +443,14 @@ fn concurrent_appends_are_atomic() {
                 let handle = world.open(id, RDONLY);
                 while !done.load(Ordering::Acquire) {
                     let bytes = world.read_all(handle);
-                    let records = bytes.chunks_exact(RECORD_BYTES);
+                    let (records, rest) = bytes.as_chunks::<RECORD_BYTES>();
                     assert!(
                         records
-                            .clone()
-                            .all(|r| r == record(parse_record(r).0, parse_record(r).1)),
+                            .iter()
+                            .all(|r| r[..] == record(parse_record(r).0, parse_record(r).1)),
                         "a torn record"
                     );
-                    assert!(records.remainder().is_empty(), "half a record");
+                    assert!(rest.is_empty(), "half a record");
                 }
             });
             writers

@@ -615,11 +615,11 @@ impl LogBackup {
     /// `NoSpace` if the drive is full; `Unavailable` if the WAL tail is too long or cannot be
     /// stored.
     pub(super) fn admit(&self, len: u64) -> Result<()> {
-        let spent = self.bytes_until_check.fetch_update(
-            Ordering::Relaxed,
-            Ordering::Relaxed,
-            |remaining| remaining.checked_sub(len),
-        );
+        let spent =
+            self.bytes_until_check
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
+                    remaining.checked_sub(len)
+                });
         let is_check_due = spent.is_err();
         if !is_check_due {
             return Ok(());

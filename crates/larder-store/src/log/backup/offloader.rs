@@ -89,7 +89,7 @@ impl Offloader {
     pub(super) fn make_room_for(&self, len: u64) {
         let is_check_due = self
             .bytes_until_check
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
                 remaining.checked_sub(len)
             })
             .is_err();

@@ -140,8 +140,9 @@ fn read_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 fn chunker_bytes() -> [u8; 12] {
     let mut bytes = [0; 12];
     let sizes = [chunker::MIN_BYTES, chunker::AVG_BYTES, chunker::MAX_BYTES];
-    for (at, size) in bytes.chunks_exact_mut(4).zip(sizes) {
-        at.copy_from_slice(&(size as u32).to_le_bytes());
+    let (fields, _) = bytes.as_chunks_mut();
+    for (field, size) in fields.iter_mut().zip(sizes) {
+        *field = (size as u32).to_le_bytes();
     }
     bytes
 }

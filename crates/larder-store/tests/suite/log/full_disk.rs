@@ -395,7 +395,7 @@ fn changes_leave_enough_space_for_a_collection() {
     drop(store);
     let store = LogStore::open(&disk.store(), settings, &log_deps()).expect("the store opens");
     for i in 0..applied {
-        let expected = Some(b"x".to_vec()).filter(|_| i >= 10);
+        let expected = (i >= 10).then(|| b"x".to_vec());
         assert_eq!(
             value(&store, &format!("nmany{i:05}99")),
             expected,

@@ -48,7 +48,7 @@ fn child(folder: &Path, next: u64) -> ! {
     });
     let lease = store.lease();
     let mut out = std::io::stdout();
-    for i in next.. {
+    for i in next..u64::MAX {
         store
             .put(&lease, &ChunkId::from_body(&body(i)), &body(i))
             .expect("the content is stored");

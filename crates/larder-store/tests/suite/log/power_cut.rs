@@ -287,7 +287,7 @@ fn assert_log_ends_before(root: &Path, lost: u64) {
             let found = value(&store, &format!("nkey{i:03}"));
             assert_eq!(
                 found,
-                Some(noise(i, 2000)).filter(|_| i < lost),
+                (i < lost).then(|| noise(i, 2000)),
                 "{id}, commit {i}"
             );
         }
