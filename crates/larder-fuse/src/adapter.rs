@@ -1,20 +1,20 @@
 //! Implements fuser's callbacks. Each callback only converts the kernel's arguments, calls the view
 //! through [`Dispatcher`], and sends the reply.
 
-use crate::attributes::SetattrArgs;
 use crate::content::{ReadRequest, WriteRequest, read_context};
 use crate::mount::kernel;
-use crate::names::{MknodArgs, new_mode};
+use crate::names::{mknod_kind, new_mode};
 use crate::operation::Dispatcher;
 use crate::replies::{ReplyWith, reply_to_ioctl, reply_to_xattr};
 use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::{REFRESH_XATTR, SetxattrArgs};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+    Request, SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use larder_core::chunker;
 use larder_drive::backpressure::SpaceNeed;
@@ -23,7 +23,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 /// The file system object that fuser calls. `tmpfile` is not implemented, because overlayfs would
 /// use it and fail on many kernels. `interrupt` is not implemented, because the kernel does not
@@ -59,7 +58,6 @@ impl Filesystem for Adapter {
         req: &Request,
         ino: INodeNo,
         _: Option<FileHandle>,
-        _: u32,
         _: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -71,34 +69,16 @@ impl Filesystem for Adapter {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
-        let args = SetattrArgs {
-            mode,
-            uid,
-            gid,
-            size,
-            atime,
-            mtime,
-        };
         let caller = self.0.caller(req, ino);
         let fh = fh.map(u64::from);
         let op = self.0.operation(Op::Setattr, ino, req);
         self.0.reply(op, reply, move |view| {
-            view.set_attributes(&caller, ino.0, args, fh)
+            view.set_attributes(&caller, ino.0, &changes, fh)
         });
     }
 
@@ -112,21 +92,20 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
-        let args = MknodArgs {
-            mode,
-            umask,
-            device: rdev,
-        };
+        let mode = new_mode(mode, umask);
         let op = self.0.operation(Op::Mknod, parent, req);
-        self.0
-            .reply(op, reply, move |view| view.make_node(&entry, args));
+        self.0.reply(op, reply, move |view| {
+            view.make(&entry, mknod_kind(kind, rdev)?, mode)
+        });
     }
 
     fn mkdir(
@@ -134,9 +113,10 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
@@ -154,13 +134,14 @@ impl Filesystem for Adapter {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let entry = self.0.name_args(req, ino, name).owned_by(Some(owner));
         let kind = MakeKind::Symlink(target.as_os_str().as_bytes().to_vec());
         let op = self.0.operation(Op::Symlink, ino, req);
         // A symlink always has all permission bits, whatever the umask.
-        let mode = new_mode(0o777, 0);
+        let mode = new_mode(Mode::from_bits_retain(0o777), Mode::empty());
         self.0
             .reply(op, reply, move |view| view.make(&entry, kind, mode));
     }
@@ -242,11 +223,12 @@ impl Filesystem for Adapter {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
@@ -254,7 +236,7 @@ impl Filesystem for Adapter {
         let mode = new_mode(mode, umask);
         self.0
             .run_with_space(op, SpaceNeed::Create, None, move |view, op| {
-                reply.send(op.run(|| view.create(&entry, mode, flags)));
+                reply.send(op.run(|| view.create(&entry, mode, flags.0)));
             });
     }
 
@@ -407,8 +389,9 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         data: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         if name == REFRESH_XATTR {
@@ -460,15 +443,15 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let op = self.0.operation(Op::Fallocate, ino, req);
         let at = Handle(fh.0).at(offset);
-        let is_punching = mode & libc::FALLOC_FL_PUNCH_HOLE != 0;
+        let is_punching = mode.contains(FallocateFlags::FALLOC_FL_PUNCH_HOLE);
         let allocated_len = if is_punching { 0 } else { length };
         self.0.allocate(op, at, allocated_len, move |view, op| {
-            reply.send(op.run(|| view.allocate(at, length, mode)));
+            reply.send(op.run(|| view.allocate(at, length, mode.bits())));
         });
     }
 
@@ -477,8 +460,8 @@ impl Filesystem for Adapter {
         req: &Request,
         ino: INodeNo,
         fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let op = self.0.operation(Op::Lseek, ino, req);
@@ -499,7 +482,7 @@ impl Filesystem for Adapter {
         to_offset: u64,
         len: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let from = Handle(from.0).at(from_offset);
         let to = Handle(to.0).at(to_offset);

@@ -5,7 +5,7 @@
 use crate::errno::FuseResult;
 use crate::procfs;
 use crate::view::{Access, View};
-use fuser::{Errno, FileAttr, Request, TimeOrNow};
+use fuser::{Errno, FileAttr, Request, SetAttr, TimeOrNow};
 use larder_core::{ErrorKind, NodeId, Timestamp};
 use larder_drive::{Actor, Handle, Inode, InodeTarget, privileges};
 use larder_store::catalog::Attrs;
@@ -13,16 +13,6 @@ use std::time::UNIX_EPOCH;
 
 /// The id that no user and no group has. Source: chown(2).
 const NO_ID: u32 = u32::MAX;
-
-/// The arguments of setattr.
-pub(crate) struct SetattrArgs {
-    pub(crate) mode: Option<u32>,
-    pub(crate) uid: Option<u32>,
-    pub(crate) gid: Option<u32>,
-    pub(crate) size: Option<u64>,
-    pub(crate) atime: Option<TimeOrNow>,
-    pub(crate) mtime: Option<TimeOrNow>,
-}
 
 /// The process that changes a file, for checks that the kernel leaves to the file system.
 pub(crate) struct CallingProcess {
@@ -39,20 +29,16 @@ impl CallingProcess {
     }
 }
 
-impl SetattrArgs {
-    /// Returns true if the change must remove set-id bits and capabilities. With
-    /// `FUSE_HANDLE_KILLPRIV_V2`, the file system must remove them on every change of owner, and on
-    /// a truncation by any user but root. It must also do so for an empty request, which is either
-    /// chown(path, -1, -1) or the kernel asking for privileges to be removed before a write.
-    /// Source: include/uapi/linux/fuse.h.
-    fn clears_privileges(&self, is_root: bool) -> bool {
-        let changes_owner = self.uid.is_some() || self.gid.is_some();
-        let is_empty = self.mode.is_none()
-            && self.size.is_none()
-            && self.atime.is_none()
-            && self.mtime.is_none();
-        changes_owner || is_empty || (self.size.is_some() && !is_root)
-    }
+/// Returns true if the change must remove set-id bits and capabilities. With
+/// `FUSE_HANDLE_KILLPRIV_V2`, the file system must remove them on every change of owner, and on a
+/// truncation by any user but root. It must also do so for an empty request, which is either
+/// chown(path, -1, -1) or the kernel asking for privileges to be removed before a write.
+/// Source: include/uapi/linux/fuse.h.
+fn clears_privileges(args: &SetAttr, is_root: bool) -> bool {
+    let changes_owner = args.uid.is_some() || args.gid.is_some();
+    let is_empty =
+        args.mode.is_none() && args.size.is_none() && args.atime.is_none() && args.mtime.is_none();
+    changes_owner || is_empty || (args.size.is_some() && !is_root)
 }
 
 /// Returns the requested time, or the nearest one that the drive can store.
@@ -125,7 +111,7 @@ impl View {
         &self,
         caller: &CallingProcess,
         ino: u64,
-        args: SetattrArgs,
+        args: &SetAttr,
         fh: Option<u64>,
     ) -> FuseResult<FileAttr> {
         let inode = Inode(ino);
@@ -148,7 +134,7 @@ impl View {
         let id = self.node_for_write(ino)?;
         let actor = &caller.actor;
         let mut attrs = Attrs {
-            mode: args.mode.map(|mode| (mode & 0o7777) as u16),
+            mode: args.mode.map(|mode| mode.bits()),
             uid: args.uid,
             gid: args.gid,
             atime: args.atime.map(|time| timestamp(time, now)),
@@ -162,7 +148,7 @@ impl View {
             attrs.gid = None;
         }
 
-        if args.clears_privileges(actor.uid == 0) {
+        if clears_privileges(args, actor.uid == 0) {
             if attrs.mode.is_none() {
                 let node = self.mount.node(id)?;
                 attrs.mode =

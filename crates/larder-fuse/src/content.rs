@@ -11,7 +11,7 @@ use crate::errno::{self, Failure, FuseResult};
 use crate::names::NameArgs;
 use crate::procfs::PROCFS;
 use crate::view::View;
-use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
+use fuser::{Errno, FileAttr, FopenFlags, Whence, WriteFlags};
 use larder_core::NodeId;
 use larder_drive::backpressure::SpaceNeed;
 use larder_drive::fetch::ReadContext;
@@ -19,8 +19,8 @@ use larder_drive::{
     Allocate, FileOffset, Handle, Inode, LocalState, Mount, NewMode, OpenFlags, Seek,
 };
 
-/// Maximum number of bytes per copy_file_range request. The reply's length field has 32 bits, and
-/// callers continue after a short copy.
+/// Maximum number of bytes per copy_file_range request. Before FUSE 7.45, the reply's length field
+/// has 32 bits. Callers continue after a short copy.
 const MAX_COPY_BYTES: u64 = 1 << 30;
 
 /// The arguments of a read.
@@ -317,28 +317,25 @@ impl View {
         &self,
         ino: u64,
         handle: u64,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         context: ReadContext,
-    ) -> FuseResult<i64> {
+    ) -> FuseResult<u64> {
         let target = match whence {
-            libc::SEEK_DATA => Seek::Data,
-            libc::SEEK_HOLE => Seek::Hole,
-            _ => return Err(Errno::EINVAL.into()),
+            Whence::Data => Seek::Data,
+            Whence::Hole => Seek::Hole,
         };
-        let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
         let trashed_bytes = self.trashed(ino).map(|shown| shown.item.node.size_bytes());
-        let found = match trashed_bytes {
+        match trashed_bytes {
             // A trashed file is reported as having no holes.
-            Some(size) if offset >= size => return Err(Errno::ENXIO.into()),
-            Some(size) if target == Seek::Hole => size,
-            Some(_) => offset,
+            Some(size) if offset >= size => Err(Errno::ENXIO.into()),
+            Some(size) if target == Seek::Hole => Ok(size),
+            Some(_) => Ok(offset),
             None => self
                 .mount
                 .seek_with_context(Handle(handle), offset, target, context)
-                .map_err(errno::from_seek_error)?,
-        };
-        i64::try_from(found).map_err(|_| Errno::EOVERFLOW.into())
+                .map_err(errno::from_seek_error),
+        }
     }
 
     pub(crate) fn copy(
@@ -347,10 +344,9 @@ impl View {
         from: FileOffset,
         to: FileOffset,
         len: u64,
-    ) -> FuseResult<u32> {
+    ) -> FuseResult<u64> {
         self.writers.on_write(to.handle, thread);
-        let copied = self.mount.copy_range(from, to, len.min(MAX_COPY_BYTES))?;
-        Ok(u32::try_from(copied).expect("MAX_COPY_BYTES fits in a u32"))
+        Ok(self.mount.copy_range(from, to, len.min(MAX_COPY_BYTES))?)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::errno::FuseResult;
 use crate::owners::Owners;
 use crate::replies::negative_entry;
 use crate::view::{Place, View};
-use fuser::{FileAttr, Owner};
+use fuser::{FileAttr, FileType, Mode, Owner};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId};
 use larder_drive::{Actor, MakeKind, NewMode, RenameFlags, Renamed, is_trash_name};
 use std::ffi::{OsStr, OsString};
@@ -17,11 +17,23 @@ pub(crate) fn to_name(name: &OsStr) -> FuseResult<Name> {
     Ok(Name::new(name.as_bytes())?)
 }
 
-/// Converts the permissions that a process requests. The mode may contain the file type, too.
-pub(crate) fn new_mode(mode: u32, umask: u32) -> NewMode {
+/// Converts the permissions that a process requests.
+pub(crate) fn new_mode(mode: Mode, umask: Mode) -> NewMode {
     NewMode {
-        mode: (mode & 0o7777) as u16,
-        umask: (umask & 0o777) as u16,
+        mode: mode.bits(),
+        umask: umask.bits() & 0o777,
+    }
+}
+
+/// Converts the file type of mknod(2). `device` is ignored for nodes that are not devices.
+pub(crate) fn mknod_kind(kind: FileType, device: u32) -> FuseResult<MakeKind> {
+    match kind {
+        FileType::RegularFile => Ok(MakeKind::File),
+        FileType::NamedPipe => Ok(MakeKind::Fifo),
+        FileType::Socket => Ok(MakeKind::Socket),
+        FileType::CharDevice => Ok(MakeKind::CharDevice(device)),
+        FileType::BlockDevice => Ok(MakeKind::BlockDevice(device)),
+        FileType::Directory | FileType::Symlink => Err(fuser::Errno::EINVAL.into()),
     }
 }
 
@@ -38,7 +50,7 @@ impl NameArgs {
     /// Uses the owner that the kernel specifies for a new node, which differs from the caller in an
     /// ID-mapped mount.
     pub(crate) fn owned_by(mut self, owner: Option<Owner>) -> Self {
-        if let Some(Owner { uid, gid }) = owner {
+        if let Some(Owner { uid, gid, .. }) = owner {
             self.actor = Actor {
                 uid,
                 gid,
@@ -47,15 +59,6 @@ impl NameArgs {
         }
         self
     }
-}
-
-/// The arguments of mknod(2).
-pub(crate) struct MknodArgs {
-    /// The file type and the permissions.
-    pub(crate) mode: u32,
-    pub(crate) umask: u32,
-    /// The device number. Ignored for nodes that are not devices.
-    pub(crate) device: u32,
 }
 
 fn is_dot(name: &OsStr) -> bool {
@@ -160,24 +163,6 @@ impl View {
             .make(&actor, self.new_location(args.ino, &args.name)?, kind, mode);
         let created = created.map_err(|error| self.creation_failure(folder, error))?;
         Ok(self.attr(&created))
-    }
-
-    /// Implements mknod(2).
-    pub(crate) fn make_node(&self, args: &NameArgs, mknod: MknodArgs) -> FuseResult<FileAttr> {
-        let MknodArgs {
-            mode,
-            umask,
-            device,
-        } = mknod;
-        let kind = match mode & libc::S_IFMT {
-            libc::S_IFREG | 0 => MakeKind::File,
-            libc::S_IFIFO => MakeKind::Fifo,
-            libc::S_IFSOCK => MakeKind::Socket,
-            libc::S_IFCHR => MakeKind::CharDevice(device),
-            libc::S_IFBLK => MakeKind::BlockDevice(device),
-            _ => return Err(fuser::Errno::EINVAL.into()),
-        };
-        self.make(args, kind, new_mode(mode, umask))
     }
 
     pub(crate) fn read_link(&self, ino: u64) -> FuseResult<Vec<u8>> {

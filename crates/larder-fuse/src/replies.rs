@@ -4,9 +4,10 @@
 use crate::dir_cursor::DirectoryReply;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+    StatxAttr,
 };
 use larder_drive::{Handle, Usage};
 use std::ffi::OsStr;
@@ -74,7 +75,8 @@ replies! {
         reply.data_vectored(&slices);
     };
     ReplyWrite(u32): reply, bytes => reply.written(bytes);
-    ReplyLseek(i64): reply, offset => reply.offset(offset);
+    ReplyCopyFileRange(u64): reply, bytes => reply.copied(bytes);
+    ReplyLseek(u64): reply, offset => reply.offset(offset);
     ReplyOpen((Handle, FopenFlags)): reply, (file, flags) => reply.opened(FileHandle(file.0), flags);
     ReplyCreate((FileAttr, Handle, FopenFlags)): reply, (stat, file, flags) =>
         reply.created(&TTL, &stat, GENERATION, FileHandle(file.0), flags);
@@ -106,7 +108,7 @@ impl DirectoryReply for ReplyDirectory {
 
 impl DirectoryReply for ReplyDirectoryPlus {
     fn add(&mut self, cookie: u64, name: &OsStr, _: FileType, stat: &FileAttr) -> bool {
-        ReplyDirectoryPlus::add(self, stat.ino, cookie, name, &TTL, stat, GENERATION)
+        ReplyDirectoryPlus::add(self, cookie, name, &TTL, stat, GENERATION)
     }
 }
 

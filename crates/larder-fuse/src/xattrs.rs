@@ -5,7 +5,7 @@ use crate::attributes::CallingProcess;
 use crate::errno::{self, FuseResult};
 use crate::stat::to_file_attr;
 use crate::view::{SentCommand, View};
-use fuser::{Errno, FileAttr};
+use fuser::{Errno, FileAttr, XattrFlags};
 use larder_core::{ErrorKind, Node, NodeId, name};
 use larder_drive::acl::{self, Acl};
 use larder_drive::{Actor, Inode, LocalState, Placement, Xattr};
@@ -38,7 +38,7 @@ const MAX_COMMANDS_PER_USER: usize = 16;
 pub(crate) struct SetxattrArgs {
     pub(crate) name: OsString,
     pub(crate) value: Vec<u8>,
-    pub(crate) flags: i32,
+    pub(crate) flags: XattrFlags,
 }
 
 /// Checks that an attribute is in a supported namespace, and returns its name. ACLs are unsupported
@@ -118,7 +118,7 @@ impl View {
         ino: u64,
         args: &SetxattrArgs,
     ) -> FuseResult<()> {
-        let mode = match args.flags {
+        let mode = match args.flags.bits() {
             0 => XattrMode::Any,
             libc::XATTR_CREATE => XattrMode::Create,
             libc::XATTR_REPLACE => XattrMode::Replace,

@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// A key in the server's index. Every lookup builds one, so most are kept on the stack.
-type OuterKey = SmallVec<[u8; 64]>;
+type OuterKey = SmallVec<u8, 64>;
 
 /// The bit set in the first key byte for projects other than `home`. No key kind uses this bit.
 const PROJECT_BIT: u8 = 0x80;
@@ -89,7 +89,7 @@ impl<K: Kv> ProjectKv<K> {
     /// for a project.
     fn to_outer_key(&self, key: &[u8]) -> Option<OuterKey> {
         if self.project == ProjectNumber::HOME {
-            return Some(OuterKey::from_slice(key));
+            return Some(OuterKey::from(key));
         }
         let (kind, rest) = key.split_first()?;
         if kind & PROJECT_BIT != 0 {
@@ -98,8 +98,8 @@ impl<K: Kv> ProjectKv<K> {
 
         let mut outer = OuterKey::new();
         outer.push(kind | PROJECT_BIT);
-        outer.extend_from_slice(&self.project.0.to_be_bytes());
-        outer.extend_from_slice(rest);
+        outer.extend(self.project.0.to_be_bytes());
+        outer.extend(rest);
         Some(outer)
     }
 

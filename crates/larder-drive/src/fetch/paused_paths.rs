@@ -56,7 +56,7 @@ impl PausedPaths {
 
     /// Returns the operation that stores the record.
     pub fn to_op(&self) -> Op {
-        let encode = || postcard::to_stdvec(self).expect("plain values always encode");
+        let encode = || postcard::to_vec(self).expect("plain values always encode");
         Op::SetRecord {
             table: RawTable::PushState,
             key: Self::KEY.to_vec(),

@@ -49,7 +49,7 @@ pub(super) type FetchRecords = Vec<(NodeId, FetchRecord)>;
 /// Returns the operation that stores the request for a file, or deletes it if `request` is `None`.
 pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
     let value =
-        request.map(|request| postcard::to_stdvec(request).expect("plain values always encode"));
+        request.map(|request| postcard::to_vec(request).expect("plain values always encode"));
     Op::SetRecord {
         table: RawTable::Fetches,
         key: id.0.to_be_bytes().to_vec(),

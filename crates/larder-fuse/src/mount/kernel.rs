@@ -29,11 +29,9 @@ pub(crate) fn folder_flags(is_current: bool) -> FopenFlags {
 ///   too.
 /// - `POSIX_LOCKS` and `FLOCK_LOCKS`: local locks stay in the kernel, where a waiting process can
 ///   be interrupted. Other frontends see them through /proc/locks.
-/// - `SETXATTR_EXT`: fuser rejects requests with the flag that this feature adds.
 /// - `AUTO_INVAL_DATA`: our own writes change the mtime, so each would drop the pages just written.
 /// - `EXPLICIT_INVAL_DATA`: an outside size change means different content, so the pages should be
 ///   dropped.
-/// - `ASYNC_DIO`: the parts of one `O_DIRECT` write at the end of a file could arrive in any order.
 const WANTED_FEATURES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
     // For open_by_handle_at(2) and NFS. Ids are never reused.
     .union(InitFlags::FUSE_EXPORT_SUPPORT)
@@ -53,6 +51,10 @@ const WANTED_FEATURES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
 /// Negotiates the features. If `checks_permissions` is true, the kernel checks permissions, which
 /// ID-mapped mounts require.
 pub(crate) fn configure(config: &mut KernelConfig, checks_permissions: bool, allows_idmap: bool) {
+    // fuser requests this feature by default. With it, the parts of one `O_DIRECT` write at the end
+    // of a file could arrive in any order.
+    config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+
     let mut wanted = WANTED_FEATURES;
     // With this feature, the kernel enforces both ACLs and modes.
     wanted.set(InitFlags::FUSE_POSIX_ACL, checks_permissions);

@@ -38,7 +38,7 @@ impl Proxies {
             .http(variable("http_proxy").unwrap_or_default())
             .all(in_either_case("all_proxy"))
             .no(exceptions);
-        Self(Some(Arc::new(matcher.build())))
+        Self(Some(Arc::new(matcher.build_lossy())))
     }
 
     /// Returns the proxy for `server`, if it needs one.

@@ -127,7 +127,7 @@ impl HostedContent {
 
     /// Returns the operation that stores this record for the content `root`.
     pub fn to_op(&self, root: &ManifestRoot) -> Op {
-        let value = postcard::to_stdvec(self).expect("plain records always encode");
+        let value = postcard::to_vec(self).expect("plain records always encode");
         Op::SetRecord {
             table: RawTable::Hosted,
             key: root.digest().to_vec(),
@@ -166,7 +166,7 @@ mod tests {
             true,
             hosted.hash,
         );
-        let stored = postcard::to_stdvec(&fields).expect("the fields encode");
+        let stored = postcard::to_vec(&fields).expect("the fields encode");
         let Op::SetRecord { value, .. } = hosted.to_op(&ManifestRoot::default()) else {
             panic!("a record is stored");
         };

@@ -182,7 +182,7 @@ impl Provenance {
         Op::SetRecord {
             table: RawTable::Provenances,
             key: node.0.to_be_bytes().to_vec(),
-            value: Some(postcard::to_stdvec(self).expect("plain records always encode")),
+            value: Some(postcard::to_vec(self).expect("plain records always encode")),
         }
     }
 }

@@ -243,7 +243,8 @@ pub(super) fn name_bytes(key: &[u8]) -> &[u8] {
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     bytes.push(FORMAT);
-    postcard::to_extend(value, bytes).expect("plain records always encode")
+    postcard::to_extend(value, &mut bytes).expect("plain records always encode");
+    bytes
 }
 
 /// Decodes a value of the index.

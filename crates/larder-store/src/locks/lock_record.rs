@@ -83,7 +83,7 @@ impl HeldLock {
             boot_id,
             self.deadline,
         );
-        postcard::to_stdvec(&record).expect("the record encodes")
+        postcard::to_vec(&record).expect("the record encodes")
     }
 
     /// Decodes a record of [`RawTable::Locks`](crate::catalog::RawTable::Locks). The deadline is

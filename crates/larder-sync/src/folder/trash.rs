@@ -97,7 +97,7 @@ impl TrashAges {
     }
 
     fn save(&self, data_dir: &Path) -> Result<()> {
-        let bytes = postcard::to_stdvec(self).expect("plain values always serialize");
+        let bytes = postcard::to_vec(self).expect("plain values always serialize");
         Disk::new(data_dir.to_owned(), None).replace(AGES_FILE, &bytes)
     }
 

@@ -348,7 +348,7 @@ fn set(key: Vec<u8>, value: Option<Vec<u8>>) -> Op {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain records always encode")
+    postcard::to_vec(value).expect("plain records always encode")
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {

@@ -64,7 +64,7 @@ pub fn store_hash_op(root: &ManifestRoot, hash: ChunkId) -> Option<Op> {
     if !needs_record(root) {
         return None;
     }
-    let value = postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode");
+    let value = postcard::to_vec(&HashRecord::Whole(hash)).expect("plain records always encode");
     Some(Op::SetRecord {
         table: RawTable::Hashes,
         key: root.digest().to_vec(),

@@ -117,8 +117,7 @@ impl Media {
 
             match read_info(self, node.id, root) {
                 Ok(info) => {
-                    let value =
-                        Some(postcard::to_stdvec(&info).expect("plain records always encode"));
+                    let value = Some(postcard::to_vec(&info).expect("plain records always encode"));
                     ops.push(Op::SetRecord {
                         table: RawTable::Media,
                         key: root.digest().to_vec(),

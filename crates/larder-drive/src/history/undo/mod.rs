@@ -230,7 +230,7 @@ impl History<'_> {
         };
         self.set_last_undo(
             actor,
-            Some(postcard::to_stdvec(&last).expect("plain records always encode")),
+            Some(postcard::to_vec(&last).expect("plain records always encode")),
         )
     }
 

@@ -347,7 +347,7 @@ pub(crate) fn file_name(epoch: u32, number: u32) -> String {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    compress(&postcard::to_stdvec(value).expect("these values always serialize"))
+    compress(&postcard::to_vec(value).expect("these values always serialize"))
 }
 
 /// Decodes the already authenticated content of the object `name`.
@@ -386,7 +386,7 @@ pub(crate) fn fuzz_check(plain: &[u8]) {
     };
     let stored = encode(&entry);
     let again: BackupEntry = decode("entry", &stored).expect("its own output is valid");
-    assert_eq!(postcard::to_stdvec(&again), postcard::to_stdvec(&entry));
+    assert_eq!(postcard::to_vec(&again), postcard::to_vec(&entry));
 
     if let BackupEntry::Manifest(manifest) = entry {
         // The parts cover each segment without gaps.

@@ -142,7 +142,7 @@ impl BatchPart {
                 bytes.push(PROJECT_TAG);
                 bytes.extend_from_slice(&project.0.to_le_bytes());
             }
-            bytes = postcard::to_extend(changes, bytes).expect("plain records always encode");
+            postcard::to_extend(changes, &mut bytes).expect("plain records always encode");
         }
 
         parts.push(EncodedPayload {

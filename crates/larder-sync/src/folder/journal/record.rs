@@ -129,7 +129,7 @@ pub(crate) struct FolderTimeRecord {
 
 /// Encodes a transaction.
 pub(super) fn encode_transaction(records: &[JournalRecord]) -> Vec<u8> {
-    let payload = postcard::to_stdvec(records).expect("plain values always serialize");
+    let payload = postcard::to_vec(records).expect("plain values always serialize");
     let length = (payload.len() as u32).to_le_bytes();
     [
         &length[..],
