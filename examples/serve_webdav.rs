@@ -43,7 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 may_star: true,
                 device: None,
             };
-            async move { Ok::<_, std::convert::Infallible>(service.handle(request, user).await) }
+            async move { Ok::<_, !>(service.handle(request, user).await) }
         });
         tokio::spawn(
             hyper::server::conn::http1::Builder::new()

@@ -229,11 +229,7 @@ impl Failure {
         let bytes =
             Bytes::from(serde_json::to_vec(&problem).expect("plain values always serialize"));
 
-        let mut response = Response::new(
-            Full::new(bytes)
-                .map_err(|never| match never {})
-                .boxed_unsync(),
-        );
+        let mut response = Response::new(Full::new(bytes).map_err(|never| never).boxed_unsync());
         *response.status_mut() = status;
 
         let headers = response.headers_mut();

@@ -78,11 +78,7 @@ fn json_text(status: StatusCode, text: Vec<u8>) -> Response<Body> {
 
 /// Returns a response with `bytes` of type `media_type`.
 pub fn bytes(media_type: &'static str, bytes: Bytes) -> Response<Body> {
-    let mut response = Response::new(
-        Full::new(bytes)
-            .map_err(|never| match never {})
-            .boxed_unsync(),
-    );
+    let mut response = Response::new(Full::new(bytes).map_err(|never| never).boxed_unsync());
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -91,7 +87,7 @@ pub fn bytes(media_type: &'static str, bytes: Bytes) -> Response<Body> {
 
 /// Returns a response without a body.
 pub fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
+    let mut response = Response::new(Empty::new().map_err(|never| never).boxed_unsync());
     *response.status_mut() = status;
     response
 }

@@ -16,7 +16,6 @@ use larder_policy::Retry;
 use larder_sync::ServedChunks;
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -109,11 +108,11 @@ impl SocketTask {
     async fn run(self, stop: Cancel) {
         tokio::select! {
             () = stop.cancelled() => {}
-            never = self.stay_connected() => match never {},
+            never = self.stay_connected() => never,
         }
     }
 
-    async fn stay_connected(&self) -> Infallible {
+    async fn stay_connected(&self) -> ! {
         // A channel keeps failing only if the server rejects it, for example because of a limit.
         let mut retry = Retry::new(match self.origin.channels() {
             Some(_) => REJECTED_DELAY,
@@ -159,7 +158,7 @@ impl SocketTask {
         let connection = tokio::select! {
             biased;
             connection = self.connect(channels) => connection,
-            never = self.apply_shared_failures() => match never {},
+            never = self.apply_shared_failures() => never,
         };
 
         let _turn = self.origin.peer_group.opening.acquire().await;
@@ -188,7 +187,7 @@ impl SocketTask {
         }
     }
 
-    async fn apply_shared_failures(&self) -> Infallible {
+    async fn apply_shared_failures(&self) -> ! {
         let mut failures = self.origin.peer_group.failure.subscribe();
         loop {
             let failure = *failures.borrow_and_update();
@@ -246,9 +245,9 @@ impl SocketTask {
 
     /// Relists the cached chunks after changes. Listing can take seconds, so it runs on a blocking
     /// thread while peer lists keep arriving.
-    async fn relist_loop(&self, unsent_filter: &Cell<Option<Bytes>>) -> Infallible {
+    async fn relist_loop(&self, unsent_filter: &Cell<Option<Bytes>>) -> ! {
         let Some(served_chunks) = &self.served_chunks else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         };
 
         let mut last_filter = None;

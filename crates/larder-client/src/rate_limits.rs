@@ -9,7 +9,6 @@ use larder_device_proto::{Cancel, WireLimits};
 use larder_http::client::TcpMonitor;
 use larder_policy::StreamClass;
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -194,12 +193,12 @@ impl PacedBody {
 
 impl Body for PacedBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let this = self.get_mut();
         // A body that is shorter than its `Content-Length` closes the connection.
         if this.remaining.is_empty() || this.progress.is_aborted.load(Ordering::SeqCst) {

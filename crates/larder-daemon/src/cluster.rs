@@ -17,7 +17,6 @@ use larder_backends::postgres::{PostgresUrl, PrimaryLease};
 use larder_core::{Error, ErrorKind, Result, Stop};
 use larder_store::log::LogStore;
 use larder_store::log::backup::{LogBackup, TailStore};
-use std::convert::Infallible;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
@@ -217,7 +216,7 @@ async fn run_as_primary(
         () = daemon.wait_for_stop(signals) => ExitReason::Signal,
         reason = replaced => ExitReason::LostPrimary(reason),
         error = flush_tail_periodically(&store) => ExitReason::LostPrimary(error.to_string()),
-        never = watch_backup_urgency(daemon.handler.opened()) => match never {},
+        never = watch_backup_urgency(daemon.handler.opened()) => never,
     };
     daemon.handler.opened().set_backup_urgent(true);
 
@@ -256,7 +255,7 @@ async fn wait_for_lease_loss(primary_lease: &PrimaryLease) -> String {
 
 /// Lifts the backup's bandwidth limit while writers depend on the backup, or the WAL tail may have
 /// been lost.
-async fn watch_backup_urgency(opened: &OpenDrive) -> Infallible {
+async fn watch_backup_urgency(opened: &OpenDrive) -> ! {
     loop {
         sleep(LEASE_CHECK_INTERVAL).await;
         let is_awaited = opened.store.backup().is_some_and(LogBackup::is_awaited);

@@ -14,7 +14,6 @@ use larder_api_common::{Api, Body, Failure, Incoming};
 use larder_device_proto::{ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS};
 use larder_services::Caller;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -82,7 +81,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
+    async fn serve(&mut self, socket: &mut Socket) -> Result<!, CloseReason> {
         let mut access = self.api.services().records().access_changes();
         access.mark_changed();
         loop {

@@ -31,7 +31,6 @@ use larder_system::tls::{FINGERPRINT_PREFIX, Tls};
 use parking_lot::Mutex;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -334,7 +333,7 @@ impl Listener {
             let response = self
                 .clone()
                 .handle_request(request, is_authenticated.clone());
-            async move { Ok::<_, Infallible>(response.await) }
+            async move { Ok::<_, !>(response.await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -606,12 +605,12 @@ struct Frames(mpsc::Receiver<Bytes>);
 
 impl Body for Frames {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         self.0
             .poll_recv(context)
             .map(|frame| frame.map(|bytes| Ok(Frame::data(bytes))))

@@ -27,7 +27,6 @@ use larder_bandwidth::connection::NetworkPath;
 use larder_bandwidth::limiter::Limiter;
 use larder_http::tcp::LineSampler;
 use larder_system::tls::challenges::ACME_ALPN_PROTOCOL;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
@@ -174,7 +173,7 @@ impl Connection {
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy: busy }))
+                Ok::<_, !>(response.map(|body| ResponseBody { body, _busy: busy }))
             }
         });
 
@@ -256,7 +255,7 @@ async fn handshake(
 ) -> std::io::Result<Option<TlsStream<TcpStream>>> {
     if redirect::is_plain_http(&socket).await {
         let service = service_fn(|request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(redirect::to_https(&request)))
+            std::future::ready(Ok::<_, !>(redirect::to_https(&request)))
         });
         let connection = http_builder(HANDSHAKE_TIMEOUT)
             .keep_alive(false)

@@ -5,7 +5,6 @@ use super::socket::{CloseReason, MAX_CONTROL_BYTES, Socket, Upgrade};
 use super::transfers::{TransferFeed, TransferNotice};
 use crate::Body;
 use http::Response;
-use std::convert::Infallible;
 use std::pin::pin;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -32,7 +31,7 @@ struct Session<S> {
 }
 
 impl<S: EventSource> Session<S> {
-    async fn send_events(&mut self) -> Result<Infallible, CloseReason> {
+    async fn send_events(&mut self) -> Result<!, CloseReason> {
         loop {
             let action = {
                 // Send transfer events and heartbeats until the listener has something to do. The

@@ -10,7 +10,6 @@ use super::tls::TlsMode;
 use super::url::PostgresUrl;
 use ring::digest::{self, SHA256, SHA384, SHA512};
 use rustls::pki_types::ServerName;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -89,9 +88,9 @@ impl Connector {
 impl MakeTlsConnect<Socket> for Connector {
     type Stream = Stream;
     type TlsConnect = Handshake;
-    type Error = Infallible;
+    type Error = !;
 
-    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
+    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, !> {
         // This is also called for connections without TLS, so the name is only checked in the
         // handshake.
         Ok(Handshake {

@@ -13,7 +13,6 @@ use larder_http::client::{
 };
 use larder_store::log::backup::UploadPacer;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -143,12 +142,12 @@ impl UploadBody {
 
 impl Body for UploadBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         if self.remaining.is_empty() {
             return Poll::Ready(None);
         }

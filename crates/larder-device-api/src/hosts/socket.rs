@@ -15,7 +15,6 @@ use larder_device_proto::{
     ChunkCall, ChunkReply, MAX_HOST_MESSAGE_BYTES, WireHostState, WireLimits, WirePeers,
 };
 use larder_services::{CacheLink, Caller, HostConnection};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -115,7 +114,7 @@ impl Session {
     }
 
     /// Relays messages in both directions.
-    async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
+    async fn serve(&mut self, socket: &mut Socket) -> Result<!, CloseReason> {
         let records = self.service.services().records();
         let mut access = records.access_changes_in(self.service.number);
         // Something may have changed since the caller was authorized.

@@ -14,7 +14,6 @@ use larder_core::{Cursor, ProjectNumber, Result};
 use larder_device_proto::{WireDeviceNews, WireLimits, WireNotification};
 use larder_services::{Caller, ProjectAction, Services, TokenKind, VisibleProject};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +130,7 @@ async fn register_device(api: &Api, caller: &Caller) -> Result<Option<DeviceStre
 async fn send_events(
     events: impl Stream<Item = Result<WireNotification>>,
     socket: &mut Socket,
-) -> Result<Infallible, CloseReason> {
+) -> Result<!, CloseReason> {
     let mut events = pin!(events);
     loop {
         let event = tokio::select! {

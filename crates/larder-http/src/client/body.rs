@@ -4,11 +4,10 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body, Incoming};
-use std::convert::Infallible;
 use std::fmt;
 
 /// The body of a request. `RequestBody::new` boxes any other body.
-pub type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
+pub type RequestBody = UnsyncBoxBody<Bytes, !>;
 
 /// The body of a response. Its connection returns to the pool only if the body is read to its end.
 pub struct ResponseBody {

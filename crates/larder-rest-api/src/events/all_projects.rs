@@ -14,7 +14,6 @@ use larder_api_common::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
 use larder_http::UserQueue;
 use larder_services::{Caller, ProjectHandle};
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -143,7 +142,7 @@ impl AllProjectsStream {
         &mut self,
         socket: &mut Socket,
         mut messages: mpsc::Receiver<String>,
-    ) -> Result<Infallible, CloseReason> {
+    ) -> Result<!, CloseReason> {
         loop {
             tokio::select! {
                 biased;

@@ -13,7 +13,6 @@ use larder_rest_proto::{
     MAX_SOCKET_CHUNK_BYTES, ParticipantMessage, RoomMessage, RoomReject, RoomReport,
 };
 use larder_rooms::{ChunkFeed, Connection, DeliveredChunk, Participant, PushedChunk};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -90,7 +89,7 @@ async fn serve(
     mut connection: Connection,
     call: Arc<ApiCall>,
     queue: UserQueue,
-) -> Result<Infallible, CloseReason> {
+) -> Result<!, CloseReason> {
     socket.limit_silence(connection.silence_timeout());
     let mut feed = person.chunk_feed(&connection);
     let mut pending_chunk: Option<PushedChunk> = None;

@@ -25,7 +25,6 @@ use larder_api_common::notifications::{
 use larder_core::{Error, Name, ProjectNumber, Result, Role};
 use larder_services::{Caller, ProjectAction};
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -174,7 +173,7 @@ struct PushStream {
 }
 
 impl PushStream {
-    async fn run(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
+    async fn run(&mut self, socket: &mut Socket) -> Result<!, CloseReason> {
         let close = |error: Error| {
             tracing::debug!(%error, "push stream closed");
             CloseReason::Close(CloseCode::Away)

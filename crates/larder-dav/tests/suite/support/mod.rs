@@ -175,7 +175,7 @@ impl Server {
                 let handler = handler.clone();
                 let service = hyper::service::service_fn(move |request| {
                     let pending = handler(request);
-                    async move { Ok::<_, std::convert::Infallible>(pending.await) }
+                    async move { Ok::<_, !>(pending.await) }
                 });
                 let _ = stream.set_nodelay(true);
                 let connection = hyper::server::conn::http1::Builder::new();

@@ -32,7 +32,6 @@ use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_store::{Durability, KvCatalog, Op};
 use larder_testkit::faulty::{Faults, Faulty};
 use serde_json::Value;
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -421,7 +420,7 @@ impl World {
         let service = service_fn(move |request: Request<Incoming>| {
             let api = api.clone();
             let caller = caller.clone();
-            async move { Ok::<_, Infallible>(api.handle(request, Ok(caller)).await) }
+            async move { Ok::<_, !>(api.handle(request, Ok(caller)).await) }
         });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(connection), service);
         self.runtime.spawn(connection.with_upgrades());
