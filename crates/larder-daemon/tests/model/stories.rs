@@ -1357,3 +1357,18 @@ fn a_deleted_folder_needs_quota_for_the_files_that_were_deleted_just_before() {
     let tree = history.outcome.expect("the invariants hold");
     assert!(!tree.has_path("home/c"));
 }
+
+#[test]
+fn folders_that_are_moved_into_each_other_form_no_cycle() {
+    replay([
+        Operation::Sync(Client::Folder(Anna)),
+        sync(Anna),
+        move_to(Client::Phone(Anna), "home/a/y.txt", "home/c/x.txt"),
+        write(Anna, "home/c/u.mp4"),
+        Operation::Laptop(Anna, LaptopEvent::PushOnce),
+        move_to(Client::Folder(Anna), "home/a", "home/c/b/c"),
+        Operation::Sync(Client::Folder(Anna)),
+        rename(Anna, "home/c", "home/a/b/a"),
+        Operation::Laptop(Anna, LaptopEvent::PushOnce),
+    ]);
+}

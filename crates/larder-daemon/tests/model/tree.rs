@@ -119,6 +119,11 @@ impl Tree {
         }
 
         let id = (project(path).to_owned(), node.id);
+        // A stack overflow would abort the run without naming its seed.
+        assert!(
+            self.folders_above(path).all(|above| *above != id),
+            "{path} is inside itself"
+        );
         self.folders.insert(path.into(), Some(id.clone()));
         let entries = match catalog.list(node.id, None, 1000) {
             // A device has heard of this folder, but the server has deleted it since.

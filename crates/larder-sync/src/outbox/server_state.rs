@@ -9,6 +9,7 @@
 
 use super::outdated::Item;
 use super::{Mark, conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
@@ -34,13 +35,84 @@ pub(crate) fn apply_response(txn: &mut Txn<'_>, changes: Vec<RemoteChange>) -> R
         }
     }
 
+    let mut moved_folders = Vec::new();
     for change in changes {
+        moved_folders.extend(moved_folder(txn, &change)?);
         match change {
             RemoteChange::Gone(node) => apply_gone(txn, node, &reported_names)?,
             change => apply_remote(txn, change)?,
         }
     }
+
+    // This comes last, because a later change of the response may open a cycle again.
+    for (at, folder) in moved_folders {
+        withhold_name_in_cycle(txn, at, folder)?;
+    }
     Ok(())
+}
+
+/// Returns the name and the folder, if `change` gives a known folder a new name.
+fn moved_folder(txn: &Txn<'_>, change: &RemoteChange) -> Result<Option<(Location, NodeId)>> {
+    let RemoteChange::Name {
+        parent,
+        name,
+        node: Some(remote),
+    } = change
+    else {
+        return Ok(None);
+    };
+    let id = remote.node.id;
+    let has_moved = remote.node.is_folder()
+        && txn.find_node(id)?.is_some()
+        && txn.entry(*parent, name)? != Some(id);
+    Ok(has_moved.then(|| ((*parent, name.clone()), id)))
+}
+
+/// Removes the name `at` of `folder` for now, if that name is inside the folder itself. Otherwise a
+/// walk that is already in the folder would never end.
+///
+/// Such a cycle is not reachable from the root. It forms if the server has moved `a` into `b`, while
+/// `b` is in `a` here. Either this device has moved `b` there, or has yet to hear that `b` has left.
+fn withhold_name_in_cycle(txn: &mut Txn<'_>, at: Location, folder: NodeId) -> Result<()> {
+    let (parent, name) = &at;
+    if txn.entry(*parent, name)? != Some(folder) {
+        return Ok(());
+    }
+    let Some(between) = folders_up_to(txn, *parent, folder)? else {
+        return Ok(());
+    };
+    let node = txn.node(folder)?;
+    link_counts::remove_name(txn, *parent, name.clone(), &node)?;
+
+    // The cycle lasts until the other folders are where the server has them, which a dirty folder
+    // has to wait for.
+    for node in &between {
+        if dirty::is_node_dirty(txn, node.id)? {
+            return dirty::request_refresh_after(txn, node.id, &Item::Name(at));
+        }
+    }
+    for node in between {
+        dirty::request_refresh(txn, &Item::Node(node.id))?;
+    }
+    dirty::request_refresh(txn, &Item::Name(at))
+}
+
+/// Returns the folder `start` and its ancestors below `top`, or `None` if `start` is not in `top`.
+fn folders_up_to(txn: &Txn<'_>, start: NodeId, top: NodeId) -> Result<Option<Vec<Node>>> {
+    let mut folders = Vec::new();
+    let mut current = start;
+    while current != top {
+        // The limit ends the walk in a cycle that `top` is not part of.
+        if current == NodeId::ROOT || folders.len() > MAX_PATH_DEPTH {
+            return Ok(None);
+        }
+        let Some(node) = txn.find_node(current)? else {
+            return Ok(None);
+        };
+        current = node.parent;
+        folders.push(node);
+    }
+    Ok(Some(folders))
 }
 
 /// Applies a change from the server. Node versions older than the stored one are ignored, as are

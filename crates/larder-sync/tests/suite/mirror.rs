@@ -6,6 +6,7 @@ mod claimed;
 mod coalescing;
 mod conflict_records;
 mod convergence;
+mod cycles;
 mod deleted_folders;
 mod device;
 mod documents;
