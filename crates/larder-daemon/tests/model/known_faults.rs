@@ -65,6 +65,22 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["folder Move", "laptop Delete", "PushOnce", "laptop Delete"],
     },
     Signature {
+        name: "moved folder that the feed shows as empty, and is deleted in its new place too",
+        invariants: &[Invariant::NothingVanishes],
+        kinds: &["laptop Delete", "phone Move", "Pull", "laptop Delete"],
+    },
+    Signature {
+        name: "restore from the trash of a folder that came back, and was deleted again",
+        invariants: &[Invariant::NothingVanishes],
+        kinds: &[
+            "Trash",
+            "phone Save",
+            "laptop Move",
+            "phone Delete",
+            "PutBack",
+        ],
+    },
+    Signature {
         name: "link to a folder that a late move has passed through",
         invariants: &[Invariant::FolderLinksComeBack],
         kinds: &["laptop Move", "laptop Delete", "Share", "phone Delete"],
@@ -343,5 +359,32 @@ fn known_fault_a_move_onto_a_deleted_excluded_folder_gets_a_clear_error() {
         sync(Anna),
         delete(Client::Phone(Anna), "home/a"),
         rename(Anna, "home/c", "home/a"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(NothingVanishes)")]
+fn known_fault_a_folder_from_the_trash_has_its_files_although_it_was_deleted_twice() {
+    replay([
+        sync(Anna),
+        trash(Anna, "home/a/b"),
+        save(Client::Phone(Ben), "home/a/b/z.txt", SaveStyle::Replace),
+        sync(Anna),
+        rename(Anna, "home/a/b/z.txt", "home/y.txt"),
+        delete(Client::Phone(Anna), "home/a/b"),
+        sync(Anna),
+        Operation::Desktop(Anna, DesktopAction::PutBack("home/a/b".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(NothingVanishes)")]
+fn known_fault_the_feed_shows_the_files_of_a_moved_folder_whose_deletion_is_unsent() {
+    replay([
+        sync(Ben),
+        delete(Client::Laptop(Ben), "home/a"),
+        move_to(Client::Phone(Anna), "home/a/b", "home/c/a"),
+        Operation::Laptop(Ben, LaptopEvent::Pull),
+        delete(Client::Laptop(Ben), "home/c/a"),
     ]);
 }
