@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn try_updates_are_reported_once() {
+    fn fetch_updates_are_reported_once() {
         let mut reported = HashMap::new();
         for state in ["queued", "done"] {
             let counts = [(); 4].map(|()| {
