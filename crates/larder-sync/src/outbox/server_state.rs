@@ -7,7 +7,7 @@
 //! A clean node loses even a dirty name, because the steps of that name concern other nodes. Once
 //! the node is deleted, lookups would not find such a name, but no new node could take it.
 
-use super::outdated::Item;
+use super::outdated::{self, Item};
 use super::{Mark, conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
@@ -85,7 +85,7 @@ fn withhold_name_in_cycle(txn: &mut Txn<'_>, at: Location, folder: NodeId) -> Re
     link_counts::remove_name(txn, *parent, name.clone(), &node)?;
 
     // The cycle lasts until the other folders are where the server has them, which a dirty folder
-    // has to wait for.
+    // has to wait for. `move_dirty_node` ends the wait early.
     for node in &between {
         if dirty::is_node_dirty(txn, node.id)? {
             return dirty::request_refresh_after(txn, node.id, &Item::Name(at));
@@ -109,6 +109,14 @@ fn folders_up_to(txn: &Txn<'_>, start: NodeId, top: NodeId) -> Result<Option<Vec
         let Some(node) = txn.find_node(current)? else {
             return Ok(None);
         };
+        // A deleted folder still records its parent, but is not listed there.
+        let Some(name) = &node.name else {
+            return Ok(None);
+        };
+        if txn.entry(node.parent, name)? != Some(current) {
+            return Ok(None);
+        }
+
         current = node.parent;
         folders.push(node);
     }
@@ -454,6 +462,10 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
         node.nlink = node.nlink.max(1);
     }
     let (parent, name) = to;
+    if node.is_folder() && node.parent != parent {
+        // The move may have opened a cycle, whose withheld name need not wait for other changes.
+        outdated::release(txn, id)?;
+    }
     node.parent = parent;
     node.name = Some(name);
     txn.save(&node);

@@ -2,9 +2,10 @@
 //! moves.
 
 use super::device::Device;
-use super::{ROOT, tree};
+use super::{ROOT, name, tree};
 use larder_core::{NodeId, NodeKind};
-use larder_store::Catalog;
+use larder_store::catalog::Unlink;
+use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::sync::Arc;
 
@@ -79,4 +80,43 @@ fn a_listing_that_is_ahead_of_the_feed_forms_no_cycle() {
     assert!((0..3).any(|_| moved.device.refresh_some()));
     assert_eq!(moved.list_b(), [moved.a]);
     moved.assert_converges();
+}
+
+#[test]
+fn a_deleted_folder_is_not_part_of_a_cycle() {
+    let server = Server::new();
+    let moved = Moved::new(&server, true);
+    let deleted = server.run(Op::Unlink {
+        parent: ROOT,
+        name: name("b"),
+        mode: Unlink::Tree,
+    });
+    deleted.expect("b is deleted");
+
+    moved.device.follow();
+    assert!((0..5).any(|_| moved.device.refresh_some()));
+}
+
+#[test]
+fn the_name_appears_once_the_move_is_rejected_although_other_changes_wait() {
+    let moved = Moved::new(&Server::new(), false);
+    let Moved { device, a, b, .. } = &moved;
+    device.rename((ROOT, "b"), (*a, "b")).expect("b is moved");
+    device
+        .create_node(*b, "unsent", Some(1))
+        .expect("the file is created");
+    assert!(!moved.list_b().contains(a));
+
+    device.push(1);
+    assert!((0..5).any(|_| device.refresh_some()));
+    assert!(
+        device
+            .mirror
+            .store
+            .pending_step_count(*b)
+            .expect("the outbox is readable")
+            > 0
+    );
+    assert_eq!(device.lookup(ROOT, "b"), *b);
+    assert!(moved.list_b().contains(a));
 }
