@@ -50,14 +50,11 @@ pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
     if !reads_as_utf8 {
         return Err(invalid("an encoding other than UTF-8"));
     }
-    // Normalize line endings here, because roxmltree misses those next to a reference such as
-    // `&amp;`. See XML 1.0 § 2.11.
-    let source = source.replace("\r\n", "\n").replace('\r', "\n");
     let options = ParsingOptions {
         nodes_limit: MAX_NODES,
         ..ParsingOptions::default()
     };
-    let document = Document::parse_with_options(&source, options)
+    let document = Document::parse_with_options(source, options)
         .map_err(|error| invalid(error.to_string()))?;
     let mut copied_bytes = 0;
     element(document.root_element(), &Arc::default(), &mut copied_bytes)

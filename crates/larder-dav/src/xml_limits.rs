@@ -1,10 +1,10 @@
 //! Scans the tags of an XML document before it is parsed, and rejects documents that would be too
 //! expensive to parse.
 //!
-//! roxmltree's running time is quadratic in the number of attributes per element, its memory use is
-//! proportional to namespaces times elements, and it limits neither. This module only locates tags.
-//! Checking well-formedness is left to roxmltree, except for a few names that it accepts and other
-//! parsers do not.
+//! roxmltree's running time is quadratic in the number of attributes per element, and its memory use
+//! is proportional to namespaces times elements. This module only locates tags. Checking
+//! well-formedness is left to roxmltree, except for a few names that it accepts and other parsers do
+//! not.
 
 use crate::xml_names::is_qname;
 
@@ -50,6 +50,11 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
         if markup.starts_with('/') {
             open_elements.pop();
             continue;
+        }
+
+        // Such a name is well-formed, but some clients could not parse a listing that repeats it.
+        if markup.starts_with("xml:") {
+            return Err("an element with the prefix `xml`");
         }
 
         let tag = StartTag::read(markup)?;

@@ -162,8 +162,7 @@ fn accepted_properties_are_listed_as_xml_with_the_same_text() {
         prop_assert!(matches!(patched.status, 207 | 400), "{}", patched.status);
         let values = list_and_check(&server, ALLPROP, PROPERTY)?;
         if patched.status == 207 && patched.text().contains("200 OK") {
-            // Normalize line endings per XML 1.0 § 2.11, because roxmltree misses some of them, for
-            // example in `&amp;\r`.
+            // Normalize line endings per XML 1.0 § 2.11, independently of roxmltree.
             let body = body.replace("\r\n", "\n").replace('\r', "\n");
             let document = roxmltree::Document::parse(&body);
             let document = document
