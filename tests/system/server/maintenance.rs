@@ -325,10 +325,7 @@ fn a_damaged_index_is_rebuilt() {
 /// Flips one bit of `content` in the log.
 pub fn flip_bit(env: &TestEnv, content: &[u8]) {
     // A chunk boundary may split one of these two search strings, but not both.
-    let needles: Vec<&[u8]> = content[content.len() / 2..]
-        .chunks_exact(64)
-        .take(2)
-        .collect();
+    let needles: Vec<&[u8]> = content[content.len() / 2..].chunks(64).take(2).collect();
     for entry in std::fs::read_dir(env.data_dir().join("segments"))
         .expect("the log is listed")
         .flatten()

@@ -12,10 +12,10 @@ use super::writes::Writes;
 use crate::support::mount::TIME_LIMIT_S;
 use crate::support::watchdog::Watchdog;
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, FileAttr, FileHandle, Filesystem, Generation, INodeNo,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyStatfs, ReplyStatx, ReplyWrite, Request, Session, StatxAttr, StatxMask,
-    TimeOrNow, WriteFlags,
+    BackgroundSession, Config, FileAttr, FileHandle, Filesystem, Generation, INodeNo, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyStatfs, ReplyStatx, ReplyWrite, Request, SecurityContext, Session, SetAttr, StatxAttr,
+    StatxMask, TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
 use rustix::fs::{
@@ -29,7 +29,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How long the kernel may cache a reply. Zero, because the kernel does not know which names are
 /// equivalent.
@@ -183,7 +183,6 @@ impl Filesystem for CaselessFs {
         _: &Request,
         ino: INodeNo,
         _: Option<FileHandle>,
-        _: u32,
         _: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -203,33 +202,23 @@ impl Filesystem for CaselessFs {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         let items = self.items.lock();
         let path = items.path(ino);
         let set = || -> Result<FileAttr> {
-            if let Some(size) = size {
+            if let Some(size) = changes.size {
                 OpenOptions::new().write(true).open(&path)?.set_len(size)?;
             }
-            if let Some(mode) = mode {
-                std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
+            if let Some(mode) = changes.mode {
+                std::fs::set_permissions(&path, Permissions::from_mode(mode.bits().into()))?;
             }
             let times = Timestamps {
-                last_access: timespec(atime),
-                last_modification: timespec(mtime),
+                last_access: timespec(changes.atime),
+                last_modification: timespec(changes.mtime),
             };
             fs::utimensat(CWD, &path, &times, AtFlags::empty())?;
             items.attributes(ino)
@@ -247,14 +236,21 @@ impl Filesystem for CaselessFs {
         _: &Request,
         folder: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: fuser::FileType,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
         _rdev: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = FileType::from_raw_mode(mode);
-        let mode = Mode::from_raw_mode(mode);
+        let kind = match kind {
+            fuser::FileType::RegularFile => FileType::RegularFile,
+            fuser::FileType::NamedPipe => FileType::Fifo,
+            fuser::FileType::Socket => FileType::Socket,
+            _ => return reply.error(fuser::Errno::EPERM),
+        };
+        let mode = Mode::from_raw_mode(mode.bits().into());
         send_entry(
             reply,
             self.create_with(folder, name, |folder, name| {
@@ -268,12 +264,13 @@ impl Filesystem for CaselessFs {
         _: &Request,
         folder: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let mode = Mode::from_raw_mode(mode);
+        let mode = Mode::from_raw_mode(mode.bits().into());
         send_entry(
             reply,
             self.create_with(folder, name, |folder, name| fs::mkdirat(folder, name, mode)),
@@ -287,6 +284,7 @@ impl Filesystem for CaselessFs {
         name: &OsStr,
         to: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         send_entry(
