@@ -14,6 +14,7 @@ import base64
 import hashlib
 import json
 import os
+import ssl
 import sys
 
 import requests
@@ -93,6 +94,9 @@ async def main(server, room, proof, role, path, flag=None):
     headers = "additional_headers" if int(websockets.__version__.split(".")[0]) >= 14 else "extra_headers"
     # The server sends pings itself, and does not answer ours while it holds back a sender.
     options = {headers: {"Larder-Room": joined.json()["token"]}, "ping_interval": None}
+    if url.startswith("wss:"):
+        # Unlike requests, websockets does not read this variable.
+        options["ssl"] = ssl.create_default_context(cafile=os.environ.get("REQUESTS_CA_BUNDLE"))
     transfer, mode = {"send": (send, "rb"), "receive": (receive, "wb")}[role]
     async with websockets.connect(url, **options) as socket:
         with open(path, mode) as file:

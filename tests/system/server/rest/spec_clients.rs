@@ -5,8 +5,8 @@ use crate::support::http::{Client, JSON};
 use crate::support::process::{run, start};
 use crate::support::rates::Transfer;
 use crate::support::remote::{MIB, RemoteWorld, names};
-use crate::support::server::{LineProcess, Server, TestEnv};
-use crate::support::{eventually, skip};
+use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv};
+use crate::support::{eventually, free_port, skip};
 use larder_core::hex;
 use larder_testkit::Random;
 use serde_json::{Value, json};
@@ -42,13 +42,17 @@ fn get(server: &Server, path: &str) -> Value {
 }
 
 fn script(name: &str, server: &Server) -> Command {
+    script_at(name, &format!("http://{}", server.address()))
+}
+
+fn script_at(name: &str, url: &str) -> Command {
     let mut command = Command::new(PYTHON);
     command.arg(
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("examples/specs")
             .join(name),
     );
-    command.arg(format!("http://{}", server.address()));
+    command.arg(url);
     command
 }
 
@@ -194,6 +198,49 @@ fn room_relays_json_and_binary_chunks() {
     send_through_room(&env, &server, 200_000, [Some("--binary"), None]);
     send_through_room(&env, &server, 0, [None, None]);
     env.assert_no_panic();
+}
+
+#[test]
+fn room_client_works_with_the_default_certificate() {
+    if !has_libraries() {
+        return;
+    }
+    let env = TestEnv::new();
+    let listen = format!("127.0.0.1:{}", free_port());
+    let up = [
+        "--json",
+        "up",
+        "--no-mount",
+        "--tls-self-signed",
+        "--listen",
+        &listen,
+    ];
+    let server = LineProcess::start(&mut env.command(&up));
+    server.line(TIMEOUT_SECS);
+
+    let url = format!("https://{listen}");
+    let certificate = env.data_dir().join("tls-cert.pem");
+    let room = json!({ "room_id": "room_123", "proof": PROOF }).to_string();
+    let mut open_room = Command::new("curl");
+    open_room.args(["-fsS", "--json", &room, "-u", &format!("admin:{PASSWORD}")]);
+    open_room
+        .arg("--cacert")
+        .arg(&certificate)
+        .arg(format!("{url}/api/rooms"));
+    run(&mut open_room, TIMEOUT_SECS).ok();
+
+    let command = |role: &str| {
+        let mut command = script_at("room_transfer.py", &url);
+        command.args(["room_123", PROOF, role]).arg(env.path(role));
+        command.env("REQUESTS_CA_BUNDLE", &certificate);
+        command.env_remove("SSL_CERT_FILE");
+        command
+    };
+    fs::write(env.path("send"), "hello").expect("the file is written");
+    let receiver = LineProcess::start(&mut command("receive"));
+    receiver.line(TIMEOUT_SECS);
+    run(&mut command("send"), TIMEOUT_SECS).ok();
+    assert!(receiver.line(TIMEOUT_SECS).starts_with("Received"));
 }
 
 #[test]
