@@ -16,8 +16,6 @@ import sys
 from pathlib import Path
 
 LARDER = os.environ.get("LARDER", "larder")
-# The user that commands act as on the server's machine.
-ADMIN = "admin"
 # The start of a file with server-side encryption. See lib/private/Encryption/Util.php in Nextcloud.
 ENCRYPTION_HEADER = b"HBEGIN:"
 # Keeps a command line well below the limit of the kernel.
@@ -57,7 +55,7 @@ def refuse_encrypted(folder):
                     sys.exit(f"{path} is encrypted: run `occ encryption:decrypt-all` in Nextcloud first")
 
 
-def find_project(user):
+def find_project(user, admin):
     """Returns the user's private project, or a substitute if it is missing or has been shared."""
     projects = [project for project in larder("project", "list") if project["payer"] == user]
     substitute = f"{user[:50]} (Nextcloud)"
@@ -67,14 +65,14 @@ def find_project(user):
             return project
     for project in projects:
         # A run that was killed leaves the admin behind as a second member.
-        has_only_admin = user != ADMIN and project["members"] == 2 and project["role"] is not None
+        has_only_admin = user != admin and project["members"] == 2 and project["role"] is not None
         if project["private"] or (has_only_admin and project["name"] == f"private ({user})"):
             return project
     return larder("project", "add", f"--owner={user}", "--", substitute)
 
 
-def import_files(user, folder, options):
-    """Imports the content of `folder`. Returns false if anything was skipped."""
+def import_files(user, admin, folder, options):
+    """Imports the content of `folder`, acting as `admin`. Returns false if anything was skipped."""
     is_complete = True
     paths = []
     for path in sorted(folder.iterdir()):
@@ -84,19 +82,19 @@ def import_files(user, folder, options):
             is_complete = False
         else:
             paths.append(path)
-    project = find_project(user)
+    project = find_project(user, admin)
     print(f"Importing {folder} into the project {project['name']}", flush=True)
     # Even an admin has to be a member to write to a project.
     if project["role"] is None:
-        larder("project", "member", "add", project["id"], ADMIN)
+        larder("project", "member", "add", project["id"], admin)
     try:
         for start in range(0, len(paths), MAX_PATHS_PER_COMMAND):
             command = [LARDER, "copy", *options, *paths[start : start + MAX_PATHS_PER_COMMAND], project["id"]]
             # A line for each file would scroll the passwords away.
             is_complete &= subprocess.run(command, stdout=subprocess.DEVNULL).returncode == 0
     finally:
-        if user != ADMIN:
-            larder("project", "member", "remove", project["id"], ADMIN)
+        if user != admin:
+            larder("project", "member", "remove", project["id"], admin)
     return is_complete
 
 
@@ -110,14 +108,18 @@ def main():
     for folder in users.values():
         refuse_encrypted(folder)
 
-    existing = {user["name"] for user in larder("user", "list")}
+    accounts = larder("user", "list")
+    existing = {account["name"] for account in accounts}
+    admin = next((account["name"] for account in accounts if account["is_you"]), None)
+    if admin is None:
+        sys.exit("the drive has no first user: run `larder up` first")
     incomplete = []
     for user, folder in users.items():
         try:
             if user not in existing:
                 password = larder("user", "add", "--no-home", "--", user)["password"]
                 print(f"Added {user} with the password {password}", flush=True)
-            if not import_files(user, folder, ["--move"] if arguments.move else []):
+            if not import_files(user, admin, folder, ["--move"] if arguments.move else []):
                 incomplete.append(user)
         except subprocess.CalledProcessError:
             # The command has printed the reason.

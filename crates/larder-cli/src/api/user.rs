@@ -8,8 +8,8 @@ use crate::context::CliContext;
 use crate::output::{self, Table};
 use crate::{escape, prompt};
 use clap::{Args, Subcommand};
-use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_core::{Result, existing};
 use larder_daemon::control::client::decode;
 use larder_rest_proto::words::json_name;
 use larder_rest_proto::{
@@ -139,7 +139,14 @@ impl UserCommand {
     fn run(self, context: &CliContext, server: &ApiServer) -> Result<ExitCode> {
         match self {
             UserCommand::List => {
-                context.show_entries(&Value::Array(server.list("/api/users")?), format_users)?;
+                // The first user chooses a name, so a script cannot assume whom it acts as.
+                // A drive that has never been served has no users.
+                let me = existing(server.request("GET", "/api/me", None))?.unwrap_or_default();
+                let mut users: Vec<Value> = server.list("/api/users")?;
+                for user in &mut users {
+                    user["is_you"] = json!(user["name"] == me["user"]);
+                }
+                context.show_entries(&Value::Array(users), format_users)?;
             }
             UserCommand::Add {
                 name,

@@ -410,7 +410,7 @@ fn nextcloud_users_get_their_files_in_their_private_projects() {
     if let Some(reason) = missing_requirement(false, &["python3"]) {
         return skip(&reason);
     }
-    let env = TestEnv::new();
+    let env = TestEnv::new().with_args(&["--admin-name", "zoe"]);
     let server = env.start();
     let data = env.path("nextcloud");
     let files = ["Photos/a.jpg", ".hidden", "-dash"];
@@ -419,7 +419,7 @@ fn nextcloud_users_get_their_files_in_their_private_projects() {
     }
     for name in [
         ".ncdata",
-        "admin/files/a",
+        "zoe/files/a",
         "Ben Berg/files/b",
         "anna/files_versions/v",
         "appdata_x/files/c",
@@ -454,7 +454,7 @@ fn nextcloud_users_get_their_files_in_their_private_projects() {
     for _ in 0..2 {
         import(&["--move"]).ok();
     }
-    for user in ["admin", "anna", "Ben Berg"] {
+    for user in ["zoe", "anna", "Ben Berg"] {
         assert!(
             snapshot_tree(&data.join(user).join("files"), |_| String::new()).is_empty(),
             "{user}"
