@@ -35,9 +35,9 @@ test("a scrub finds damaged files, and the problem ends once they are uploaded a
   await add();
   const page = await openAs(server.admin, "/server", { hasWorker: false });
   await page.getByRole("link", { name: "Health" }).click();
-  await expect(page.getByRole("heading", { name: "1 issue needs attention" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "1 problem needs attention" })).toBeVisible();
   await page.getByRole("button", { name: "Dismiss: This drive has no backup" }).click();
-  await expect(page.getByRole("heading", { name: "All is well" })).toBeFocused();
+  await expect(page.getByRole("heading", { name: "No problems" })).toBeFocused();
   await expect(page.getByText("Not checked yet")).toBeVisible();
   await expect(page.getByRole("figure", { name: "Received" })).toHaveText(/\b1\d\d KB/, {
     useInnerText: true,
@@ -49,7 +49,7 @@ test("a scrub finds damaged files, and the problem ends once they are uploaded a
   await page.getByRole("button", { name: "Check now and monthly" }).click();
   await expect(page.getByRole("button", { name: "Checking" })).toBeVisible();
   release();
-  await expect(page.getByRole("heading", { name: "2 issues need attention" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "2 problems need attention" })).toBeVisible();
   await expect(page.getByText(`larder --data ${server.data} admin scrub`)).toHaveCount(2);
   await expect(page.getByText("2 files damaged")).toBeVisible();
   await expect(page.getByText("home/Plan.pdf")).toBeVisible();
@@ -69,7 +69,7 @@ test("a scrub finds damaged files, and the problem ends once they are uploaded a
   await page.getByRole("button", { name: "Check now", exact: true }).click();
   await expect(page.getByText("no files damaged")).toBeVisible();
   await page.getByRole("button", { name: "Dismiss: The data disk may be failing" }).click();
-  await expect(page.getByRole("heading", { name: "All is well" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "No problems" })).toBeVisible();
   await expect(page.getByText("Next check")).toBeVisible();
   await expect.poll(async () => (await server.json("/api/schedules?server=true")).items.length).toBe(1);
   expectNoFaults(page);

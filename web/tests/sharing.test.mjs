@@ -213,9 +213,9 @@ test("someone without an account joins a new project through an invitation link 
   openHome,
 }) => {
   const page = await openHome(anna);
-  await page.getByRole("button", { name: "New project" }).click();
+  await page.getByRole("button", { name: "Add a project" }).click();
   await page.getByLabel("Name").fill("Rowing club");
-  await page.getByRole("button", { name: "Create project" }).click();
+  await page.getByRole("button", { name: "Add project" }).click();
   await expect(page.getByRole("heading", { level: 1, name: "Rowing club" })).toBeVisible();
   await page.getByRole("button", { name: "Share" }).click();
   await page.getByRole("button", { name: "Invite someone to Rowing club" }).click();
