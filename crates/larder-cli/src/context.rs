@@ -52,18 +52,6 @@ impl CliContext {
         })
     }
 
-    /// Returns the store settings of each project mounted in `folder`. The list is empty for any
-    /// other folder, including a path inside a mount.
-    ///
-    /// # Errors
-    /// Errors from [`target::projects_in`] and [`Config::store`].
-    pub fn projects_in(&self, folder: &Path) -> Result<Vec<StoreSettings>> {
-        let projects = target::projects_in(folder)?.into_iter();
-        projects
-            .map(|(source, _)| self.store_in(Some(source)))
-            .collect()
-    }
-
     /// Returns the settings of the store that `--data` names, or of the default one.
     ///
     /// # Errors
@@ -212,10 +200,10 @@ impl CliContext {
         }
     }
 
-    /// Like [`CliContext::resolve_on_device`], but for commands that can apply to several drives.
+    /// Like [`CliContext::resolve`], but for commands that cover all projects of a device.
     ///
-    /// A folder with all projects of a server resolves to the root of each project. The final
-    /// fallback is the root of every remote mount.
+    /// A folder with all projects of a server resolves to the root of each project. The default is
+    /// the root of the drive in `--data`, or else of every remote mount.
     ///
     /// # Errors
     /// `NotFound` if there is no remote mount to fall back to; errors from [`CliContext::resolve`].
@@ -223,26 +211,17 @@ impl CliContext {
         &self,
         path: Option<&Path>,
     ) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
-        if path.is_none() && self.options.data.is_some() {
-            return Ok(vec![self.resolve_on_device(path)?]);
+        match path {
+            Some(path) => target::split_by_project(path)?
+                .iter()
+                .map(|folder| self.resolve(folder))
+                .collect(),
+            None if self.options.data.is_some() => Ok(vec![(self.store()?, Vec::new())]),
+            None => target::mounted()?
+                .into_iter()
+                .map(|(source, _)| Ok((self.store_in(Some(source))?, Vec::new())))
+                .collect(),
         }
-
-        let folder = path.unwrap_or(Path::new("."));
-        let mut drives = self.projects_in(folder)?;
-        if drives.is_empty() {
-            let is_single_drive = path.is_some() || target::remote(folder).is_ok();
-            if is_single_drive {
-                return Ok(vec![self.resolve_on_device(path)?]);
-            }
-            let mounted = target::mounted()?.into_iter();
-            drives = mounted
-                .map(|(data, _)| self.store_in(Some(data)))
-                .collect::<Result<_>>()?;
-        }
-        Ok(drives
-            .into_iter()
-            .map(|store| (store, Vec::new()))
-            .collect())
     }
 
     /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists

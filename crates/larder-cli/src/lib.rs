@@ -24,6 +24,7 @@ mod examples;
 mod failure;
 mod help;
 mod interruption;
+mod named_path;
 mod output;
 mod progress;
 mod project_path;

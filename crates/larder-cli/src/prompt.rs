@@ -24,7 +24,11 @@ const MAX_LINE_BYTES: usize = 4096;
 /// `Invalid` if standard input is empty, cannot be read or is not UTF-8.
 pub fn password(user: &str) -> Result<String> {
     if !std::io::stdin().is_terminal() {
-        return password_from_stdin();
+        return password_from_stdin().map_err(|error| {
+            error
+                .context(format!("this command needs the password of {user}"))
+                .with_hint("run it in a terminal, or pipe the password into it")
+        });
     }
     prompt_password(&format!("Password for {}: ", escape::line(user)))
 }

@@ -15,6 +15,7 @@ use larder_device::project_url::device_directory;
 use larder_services::HOME;
 use larder_system::actor::user_name;
 use larder_system::data_directory::is_device;
+use larder_system::shell::shell_quote;
 use larder_system::source::{self, MountSource, Scope};
 use larder_system::tls::FINGERPRINT_PREFIX;
 use std::ffi::OsStr;
@@ -155,7 +156,7 @@ fn split_project<'a>(mount: &MountEntry, path: &'a Path) -> Result<(PathBuf, &'a
 fn choose_hint(mounted: &[(PathBuf, PathBuf)]) -> String {
     let dirs: Vec<String> = mounted
         .iter()
-        .map(|(_, dir)| dir.display().to_string())
+        .map(|(_, dir)| shell_quote(&dir.to_string_lossy()))
         .collect();
     format!("choose one of {}", dirs.join(", "))
 }
@@ -247,6 +248,19 @@ pub fn projects_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
         .unwrap_or_default())
 }
 
+/// Returns the folder of each project if `path` is the top of a mount of all projects, and
+/// otherwise `path` itself.
+///
+/// # Errors
+/// Same as [`all_projects_at`].
+pub fn split_by_project(path: &Path) -> Result<Vec<PathBuf>> {
+    let projects = projects_in(path)?;
+    if projects.is_empty() {
+        return Ok(vec![path.to_owned()]);
+    }
+    Ok(projects.into_iter().map(|(_, dir)| dir).collect())
+}
+
 /// Makes `path` absolute. The file does not need to exist.
 ///
 /// # Errors
@@ -279,14 +293,16 @@ pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath>
     let second = DriveTarget::find(other)?;
     if first.source != second.source {
         let message = format!(
-            "{} and {} are not in the same drive",
+            "{} and {} are not in the same project",
             argument.display(),
             other.display()
         );
         let example = argument.with_file_name(other.file_name().unwrap_or_default());
-        return Err(
-            Error::invalid(message).with_hint(format!("use a path such as {}", example.display()))
+        let hint = format!(
+            "use a path such as {}",
+            shell_quote(&example.to_string_lossy())
         );
+        return Err(Error::invalid(message).with_hint(hint));
     }
     Ok(second.path)
 }
@@ -437,11 +453,12 @@ pub fn for_each_drive<T>(drives: Vec<T>, mut action: impl FnMut(T) -> Result<()>
         }
     }
 
-    let Some(first) = errors.first() else {
-        return Ok(());
+    let [first, _, ..] = &errors[..] else {
+        // A single error keeps its parameters, which programs such as file managers read.
+        return errors.pop().map_or(Ok(()), Err);
     };
     let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    let error = Error::new(first.kind(), messages.join("\n"));
+    let error = Error::new(first.kind(), messages.join("\n")).with_code(first.code());
     Err(match first.hint() {
         Some(hint) => error.with_hint(hint.to_owned()),
         None => error,
@@ -604,5 +621,14 @@ mod tests {
             error.message(),
             "a: it does not respond\nc: it does not respond"
         );
+    }
+
+    #[test]
+    fn errors_of_drives_keep_their_code() {
+        let code = larder_core::ErrorCode::Unsent;
+        for drives in [vec![1], vec![1, 2]] {
+            let outcome = for_each_drive(drives, |_| Err(Error::conflict("no").with_code(code)));
+            assert_eq!(outcome.expect_err("every drive fails").code(), code);
+        }
     }
 }

@@ -411,15 +411,8 @@ async fn retry_unsaved(handler: Arc<RequestHandler>) {
 }
 
 fn retry_unsaved_files(opened: &OpenDrive) {
-    match opened.open_services() {
-        Some(services) => {
-            for drive in services.drives().open_drives() {
-                drive.unsaved().retry();
-            }
-        }
-        None => {
-            opened.drive.unsaved().retry();
-        }
+    for drive in opened.open_drives() {
+        drive.unsaved().retry();
     }
 }
 

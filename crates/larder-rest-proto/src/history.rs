@@ -175,7 +175,7 @@ pub struct RestoreProblem {
 }
 
 /// Selects the changes to take back.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangesToUndo {
     /// Only changes since this time.

@@ -354,7 +354,7 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
         env.run(&["status"], 60)
             .ok()
             .stdout
-            .contains("2.0 MiB  home/vm.img, 2 old versions\n")
+            .contains("2.0 MiB  home/vm.img, 2 earlier versions\n")
     );
 
     assert_eq!(

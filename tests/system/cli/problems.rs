@@ -49,7 +49,7 @@ fn missing_backup_is_a_problem_everywhere_until_it_is_dismissed() {
         text(&env.data_dir())
     );
     let status = env.run(&["status"], TIMEOUT_SECS).ok().stdout;
-    assert!(status.contains(&command) && !status.contains("all is well"));
+    assert!(status.contains(&command) && !status.contains("no problems"));
     let line = env.run(&["status", "--line"], TIMEOUT_SECS).ok().stdout;
     assert!(line.contains(" problem"), "{line}");
     server.stop();
@@ -303,7 +303,10 @@ fn disk_full_of_versions_is_freed_without_emptying_the_trash() {
     );
     let problem = in_status(&env, "low_space").expect("the drive is full");
     let detail = problem["detail"].to_string();
-    assert!(detail.contains("old versions take the most"), "{detail}");
+    assert!(
+        detail.contains("earlier versions take the most"),
+        "{detail}"
+    );
     for file in ["home/db0", "home/db1", "home/db2"] {
         env.run(&["versions", "--purge", file], TIMEOUT_SECS).ok();
     }

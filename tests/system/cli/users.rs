@@ -394,7 +394,7 @@ fn share_list_covers_all_projects_that_the_user_can_edit() {
     }
     let listed = env.run(&["share", "list"], 60).ok();
     assert!(
-        listed.stdout.contains(" home/ ") && listed.stdout.contains(" trip/ "),
+        listed.stdout.contains(" home ") && listed.stdout.contains(" trip "),
         "{listed}"
     );
     server.stop();

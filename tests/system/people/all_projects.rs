@@ -1,6 +1,8 @@
 //! Tests mounting a server URL without a project, which shows each of the user's projects as a
 //! folder.
 
+mod one_drive;
+
 use super::team::{add_project, add_user, rename_project};
 use crate::support::http::Client;
 use crate::support::process::{self, ProcessOutput};

@@ -164,7 +164,9 @@ fn undo_restores_deletions_by_a_device() {
     let dry_run = env.run(&undo, TIMEOUT_SECS);
     assert_eq!(dry_run.code(), 2, "{dry_run}");
     assert!(
-        dry_run.stderr.contains("  restore  /a\n  restore  /b\n")
+        dry_run
+            .stderr
+            .contains("  restore  home/a\n  restore  home/b\n")
             && dry_run.stderr.contains("--yes"),
         "{dry_run}"
     );
@@ -174,11 +176,11 @@ fn undo_restores_deletions_by_a_device() {
         .ok()
         .stdout;
     assert!(
-        undone.starts_with("Undid 2 changes (2 deleted)\n"),
+        undone.starts_with("Undid 2 changes in home (2 deleted)\n"),
         "{undone}"
     );
     assert_eq!(statuses(), [200, 200, 404]);
-    env.run(&["undo", "--back"], TIMEOUT_SECS).ok();
+    env.run(&["undo", "home", "--back"], TIMEOUT_SECS).ok();
     assert_eq!(statuses(), [404; 3]);
     server.stop();
     env.assert_no_panic();

@@ -14,7 +14,6 @@ use larder_core::{Error, ErrorCode, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::control::status::StatusResponse;
 use larder_daemon::signals::{BlockingSignals, WakeReason};
 use larder_device::credentials::RegisteredServer;
 use larder_drive::maintenance::TaskProgress;
@@ -308,21 +307,13 @@ impl ApiServer {
         let ServerLocation::Local(store) = &self.location else {
             return None;
         };
-        let StatusResponse {
-            url,
-            local_url,
-            public_url,
-            fingerprint,
-            ..
-        } = client::status(store).ok()??;
-        // The status reports the WebDAV URL of the home project.
-        let url = url?.strip_suffix("/dav/home/")?.to_owned();
-        let local_url = local_url.unwrap_or_else(|| url.clone());
+        let status = client::status(store).ok()??;
+        let url = status.app_url()?.to_owned();
         Some(RunningServer {
+            local_url: status.local_url.unwrap_or_else(|| url.clone()),
             url,
-            local_url,
-            public_url,
-            fingerprint,
+            public_url: status.public_url,
+            fingerprint: status.fingerprint,
         })
     }
 
@@ -432,15 +423,15 @@ impl ApiServer {
     /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to
     /// `report`.
     ///
-    /// If `is_cancelable` is set, Ctrl-C cancels the request on a remote server, and no longer ends
-    /// this process. It must therefore be the command's last request.
+    /// With `interrupted`, Ctrl-C cancels the request on a remote server and sets that flag. From
+    /// then on, Ctrl-C no longer ends this process, so only such requests may follow.
     ///
     /// # Errors
     /// Same as [`ApiServer::request`].
     pub fn request_with_progress(
         &self,
         call: RestCall,
-        is_cancelable: bool,
+        interrupted: Option<&Stop>,
         report: &dyn Fn(TaskProgress),
     ) -> Result<Value> {
         let server = match &self.location {
@@ -454,21 +445,29 @@ impl ApiServer {
             ServerLocation::Remote(server) => server,
         };
 
-        let mut signals = if is_cancelable {
-            Some(BlockingSignals::listen()?)
-        } else {
-            None
-        };
         let (method, body) = method_and_body(&call);
         let client = server.connection()?;
-        client.json_as_job(method, &call.path, body, &mut |progress| {
-            report(progress);
-            // Wait until the next poll. A signal makes this return `false`, which cancels the job.
-            match &mut signals {
-                Some(signals) => signals.wait(JOB_POLL_INTERVAL) == WakeReason::Timeout,
-                None => Stop::new().pause(JOB_POLL_INTERVAL),
+        let Some(interrupted) = interrupted else {
+            return client.json_as_job(method, &call.path, body, &mut |progress| {
+                report(progress);
+                Stop::new().pause(JOB_POLL_INTERVAL)
+            });
+        };
+
+        let mut signals = BlockingSignals::listen()?;
+        let mut wait_for_signal = |limit| {
+            if signals.wait(limit) != WakeReason::Timeout {
+                interrupted.set();
             }
-        })
+        };
+        let response = client.json_as_job(method, &call.path, body, &mut |progress| {
+            report(progress);
+            wait_for_signal(JOB_POLL_INTERVAL);
+            !interrupted.is_set()
+        });
+        // A quick request is answered without any poll.
+        wait_for_signal(Duration::from_millis(1));
+        response
     }
 
     /// Reuses the session of a recent command, or logs in with the password.

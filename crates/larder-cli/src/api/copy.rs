@@ -3,6 +3,7 @@
 use super::access::ProjectAccess;
 use super::api_server::ServerOption;
 use super::device_link::with_device;
+use super::folders::PathArgument;
 use super::move_guard::MoveGuard;
 use super::upload::UnfinishedUploads;
 use crate::context::CliContext;
@@ -10,17 +11,19 @@ use crate::escape;
 use crate::progress::Bar;
 use crate::project_path::{ProjectPath, is_local_path};
 use crate::sync_state::{own_files, shared_ids};
+use crate::target::{DriveTarget, drive_at};
 use clap::Args;
 use larder_client::HttpOrigin;
 use larder_client::transfer::{
     DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload,
 };
-use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_core::{DrivePath, Error, ErrorKind, Result, existing};
 use larder_drive::Clock;
 use larder_policy::Direction;
 use larder_services::{HOME, Scopes};
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
 use larder_system::random;
+use larder_system::shell::shell_quote;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -36,8 +39,8 @@ pub struct CopyArgs {
     #[command(flatten)]
     unfinished: UnfinishedUploads,
     /// Source files and folders, followed by the destination. One side is a local path, and the
-    /// other is a project path such as photos/2026. Downloads go to the current directory by
-    /// default
+    /// other is a project path such as photos/2026, or a path in a mount. Downloads go to the current
+    /// directory by default
     #[arg(value_name = "PATH", required = true, conflicts_with_all = ["list", "cancel"])]
     paths: Vec<String>,
     /// Delete each local file once it is stored and verified. Never replaces a different file in
@@ -65,11 +68,16 @@ impl CopyArgs {
         }
 
         let current_dir = ".".to_owned();
-        let (to, from) = match &self.paths[..] {
-            [only] => (&current_dir, std::slice::from_ref(only)),
-            paths => paths.split_last().expect("clap requires a path"),
+        let (to, from, direction) = match &self.paths[..] {
+            [only] => (&current_dir, std::slice::from_ref(only), Direction::Down),
+            paths => {
+                self.check_unambiguous(context)?;
+                let (to, from) = paths.split_last().expect("clap requires a path");
+                (to, from, direction(from, to, &Place::of))
+            }
         };
-        if self.is_move && is_local_path(to) {
+        let is_mounted = self.paths.len() > 1 && Place::of(to) == Place::Mount;
+        if self.is_move && is_local_path(to) && !is_mounted {
             return Err(
                 Error::invalid("--move only moves local files into a project").with_hint(
                     "name a project as the destination: `larder copy --move Photos home`",
@@ -85,7 +93,6 @@ impl CopyArgs {
 
         // A move is always an upload. `direction` could mistake a resumed move for a download,
         // because the sources that were already moved no longer exist.
-        let direction = direction(from, to, &|path| path.symlink_metadata().is_ok());
         let outcome = if self.is_move || direction == Direction::Up {
             self.upload(from, to, &output)
         } else {
@@ -103,18 +110,47 @@ impl CopyArgs {
         })
     }
 
+    /// Rejects a name that is both a local path and a project, if another path is in a mount. For
+    /// example, `larder copy home ~/Larder/team` must not upload a local folder `home` by mistake.
+    fn check_unambiguous(&self, context: &CliContext) -> Result<()> {
+        let in_place = |place| {
+            self.paths
+                .iter()
+                .filter(move |path| Place::of(path) == place)
+        };
+        let Some(mounted) = in_place(Place::Mount).next() else {
+            return Ok(());
+        };
+
+        for path in in_place(Place::Local).filter(|path| !is_local_path(path)) {
+            let server = self
+                .server
+                .find_for(context, &ProjectPath::parse(mounted)?)?;
+            let name = path.split('/').next().unwrap_or_default();
+            if existing(server.resolve_project(name))?.is_some() {
+                let message = format!("{name} is both a local path and a project");
+                return Err(Error::invalid(message).with_hint(format!(
+                    "write {} for the local path, or run this in another folder for the project",
+                    shell_quote(&format!("./{path}"))
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Uploads files and folders into the folder `to`.
     fn upload(&self, from: &[String], to: &str, output: &Output<'_>) -> Result<()> {
-        let to = ProjectPath::parse(to)?;
-        let server = self.server.find_for(output.context, &to)?;
-        let access = ProjectAccess::acquire(&server, &to.project, Scopes::Write)?;
+        let to = PathArgument::parse(to)?;
+        let project = &to.target.project;
+        let server = self.server.find_for(output.context, &to.target)?;
+        let access = ProjectAccess::acquire(&server, project, Scopes::Write)?;
         with_device(
             output.context,
             server.login(),
             Direction::Up,
             &output.bar,
             |device, deps| {
-                let origin = HttpOrigin::new(device.govern(access.connection()?), &to.project);
+                let origin = HttpOrigin::new(device.govern(access.connection()?), project);
                 self.upload_to(&origin, access.id(), from, &to, output, deps)
             },
         )
@@ -125,11 +161,11 @@ impl CopyArgs {
         origin: &HttpOrigin,
         login_id: &str,
         from: &[String],
-        to: &ProjectPath,
+        to: &PathArgument,
         output: &Output<'_>,
         deps: TransferDeps<'_>,
     ) -> Result<()> {
-        let project = &to.project;
+        let project = &to.target.project;
         let project_id = if project == HOME {
             HOME.to_owned()
         } else {
@@ -152,7 +188,8 @@ impl CopyArgs {
                     value["moved"] = true.into();
                 }
                 let verb = if self.is_move { "Moved" } else { "Uploaded" };
-                output.copied(&format!("{verb} {file} to {project}/{path}"), &value);
+                let paths = format!("{} to {}", shell_quote(&file), to.named().pasteable(path));
+                output.copied(&format!("{verb} {paths}"), &value);
             }
             UploadEvent::Skipped(file, error) => {
                 output.skipped(&file.display().to_string(), &error)
@@ -169,7 +206,7 @@ impl CopyArgs {
             random: random::fill,
             on_event,
         };
-        let folder = DrivePath::from_text(&to.path)?;
+        let folder = DrivePath::from_text(&to.target.path)?;
         if !self.is_move {
             let files = Upload::new(upload_deps, &sources, &folder)?;
             return upload(&files, self.wait, deps);
@@ -188,9 +225,9 @@ impl CopyArgs {
     /// Downloads a file or folder. `to` is either the destination path or its parent folder.
     fn download(&self, source: &str, to: &str, output: &Output<'_>) -> Result<()> {
         let from =
-            ProjectPath::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
-        let project = &from.project;
-        let server = self.server.find_for(output.context, &from)?;
+            PathArgument::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
+        let project = &from.target.project;
+        let server = self.server.find_for(output.context, &from.target)?;
         let access = ProjectAccess::acquire(&server, project, Scopes::Read);
         let access = access.map_err(|error| match error.kind() {
             ErrorKind::NotFound => explain_bad_source(error, source, to),
@@ -217,14 +254,15 @@ impl CopyArgs {
                     "size_bytes": size_bytes,
                     "received_bytes": received_bytes,
                 });
-                output.copied(&format!("Downloaded {project}/{path} to {file}"), &value);
+                let paths = format!("{} to {}", from.named().pasteable(path), shell_quote(&file));
+                output.copied(&format!("Downloaded {paths}"), &value);
             }
             Err(error) => output.skipped(path, &error),
         };
 
         let source = RemoteFile {
             project,
-            path: &from.path,
+            path: &from.target.path,
         };
         with_device(
             output.context,
@@ -239,11 +277,46 @@ impl CopyArgs {
     }
 }
 
-/// Determines whether the command uploads or downloads, based on which side is local. `exists`
-/// checks whether a local path exists.
-fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
-    let is_local_source = |path: &String| is_local_path(path) || exists(Path::new(path));
-    if !is_local_path(to) && from.iter().all(is_local_source) {
+/// What a path is on this machine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// In a mount, whether or not the path exists.
+    Mount,
+    /// An existing path outside the mounts.
+    Local,
+    Missing,
+}
+
+impl Place {
+    fn of(path: &str) -> Self {
+        let local = Path::new(path);
+        let exists = local.symlink_metadata().is_ok();
+        let is_in_mount = DriveTarget::resolve(local).is_ok_and(|found| found.source.is_some())
+            || drive_at(local).is_ok_and(|data| data.is_some());
+
+        // Inside a mount, a missing name without a leading `.` or `/` may be that of a project.
+        if is_in_mount && (exists || is_local_path(path)) {
+            Place::Mount
+        } else if exists {
+            Place::Local
+        } else {
+            Place::Missing
+        }
+    }
+}
+
+/// Determines whether the command uploads or downloads, based on which side is local. A path in a
+/// mount stands for its project if the other side is outside the mounts.
+fn direction(from: &[String], to: &str, place: &dyn Fn(&str) -> Place) -> Direction {
+    let is_local_source = |path: &String| is_local_path(path) || place(path) != Place::Missing;
+    let has_mounted_source = from.iter().any(|path| place(path) == Place::Mount);
+    let is_project = match place(to) {
+        Place::Mount if !has_mounted_source => true,
+        Place::Local if has_mounted_source => false,
+        _ => !is_local_path(to),
+    };
+
+    if is_project && from.iter().all(is_local_source) {
         Direction::Up
     } else {
         Direction::Down
@@ -267,8 +340,8 @@ fn explain_bad_source(error: Error, file: &str, to: &str) -> Error {
     let exists = Path::new(file).symlink_metadata().is_ok();
     if exists && is_local_path(to) {
         return Error::invalid(format!("both {file} and {to} are local paths")).with_hint(format!(
-            "to upload the file, name a project: `larder copy {file} home`; to copy it into a \
-             mount, use `cp`"
+            "to upload the file, name a project: `larder copy {} home`",
+            shell_quote(file)
         ));
     }
     if !exists && error.kind() == ErrorKind::NotFound {
@@ -368,16 +441,25 @@ mod tests {
 
     #[test]
     fn infers_the_direction_from_the_paths() {
-        let exists = |path: &Path| path == Path::new("film.mkv");
+        let place = |path: &str| match path {
+            "film.mkv" | "out" | "." => Place::Local,
+            _ if path.starts_with("/mount/") => Place::Mount,
+            _ => Place::Missing,
+        };
         for (from, to, expected) in [
             ("film.mkv", "photos/2026", Direction::Up),
             ("/tmp/a", "photos", Direction::Up),
             ("./missing", "photos", Direction::Up),
             ("photos/film.mkv", ".", Direction::Down),
             ("photos/film.mkv", "film.mkv", Direction::Down),
+            ("film.mkv", "/mount/photos", Direction::Up),
+            ("/mount/photos/a", "out", Direction::Down),
+            ("/mount/photos/a", "home", Direction::Up),
+            ("/mount/photos/a", "/mount/home", Direction::Down),
+            ("photos/a", "/mount/home", Direction::Down),
         ] {
             assert_eq!(
-                direction(&[from.to_owned()], to, &exists),
+                direction(&[from.to_owned()], to, &place),
                 expected,
                 "{from} {to}"
             );

@@ -2,45 +2,68 @@
 
 use super::api_server::{ApiServer, ServerOption};
 use crate::context::CliContext;
+use crate::named_path::NamedPath;
 use crate::project_path::{ProjectPath, ProjectSource};
 use crate::target;
-use larder_core::{DrivePath, Result};
+use larder_core::Result;
 use larder_device::credentials::RegisteredServer;
 use larder_rest_proto::Project;
-use larder_system::shell::shell_quote;
 use std::path::{Path, PathBuf};
 
-/// Returns the folders that `path` stands for, each within one project and in a form that commands
-/// accept. The top of a mount of all projects stands for each of them, and so does `None`.
+/// A file or folder within one project.
+pub struct PathArgument {
+    /// The form that commands accept.
+    pub argument: PathBuf,
+    pub target: ProjectPath,
+}
+
+impl PathArgument {
+    /// Parses a path in a mount, or `PROJECT/PATH`.
+    ///
+    /// # Errors
+    /// Errors from [`ProjectPath::parse`].
+    pub fn parse(argument: impl Into<PathBuf>) -> Result<Self> {
+        let argument: PathBuf = argument.into();
+        let target = ProjectPath::parse(&argument.to_string_lossy())?;
+        Ok(Self { argument, target })
+    }
+
+    pub fn named(&self) -> NamedPath<'_> {
+        NamedPath {
+            argument: &self.argument,
+            path: &self.target.path,
+        }
+    }
+}
+
+/// Returns the folders that `path` stands for. The top of a mount of all projects stands for each
+/// of them, and so does `None`.
 ///
 /// # Errors
-/// Errors from reading the mount table; without `path`, errors from listing the projects.
+/// Errors from [`ProjectPath::parse`]; without `path`, errors from listing the projects.
 pub fn expand(
     context: &CliContext,
     server: &ServerOption,
     path: Option<&Path>,
-) -> Result<Vec<PathBuf>> {
-    let Some(path) = path else {
-        return all_projects(&server.find(context)?);
-    };
-    let projects = target::projects_in(path)?;
-    if projects.is_empty() {
-        return Ok(vec![path.to_owned()]);
+) -> Result<Vec<PathArgument>> {
+    match path {
+        Some(path) => target::split_by_project(path)?
+            .into_iter()
+            .map(PathArgument::parse)
+            .collect(),
+        None => all_projects(&server.find(context)?),
     }
-    Ok(projects.into_iter().map(|(_, dir)| dir).collect())
 }
 
 /// Returns the mount point of each of the user's projects, or else its name.
-fn all_projects(server: &ApiServer) -> Result<Vec<PathBuf>> {
+fn all_projects(server: &ApiServer) -> Result<Vec<PathArgument>> {
     let mut mounted = Vec::new();
     for (_, dir) in target::mounted_projects()? {
-        if let Ok(parsed) = ProjectPath::parse(&dir.to_string_lossy())
-            && parsed
-                .source
-                .as_ref()
-                .is_some_and(|source| is_on(server, source))
+        if let Ok(folder) = PathArgument::parse(dir)
+            && let Some(source) = &folder.target.source
+            && is_on(server, source)
         {
-            mounted.push((parsed.project, dir));
+            mounted.push(folder);
         }
     }
 
@@ -50,12 +73,20 @@ fn all_projects(server: &ApiServer) -> Result<Vec<PathBuf>> {
         if project.role.is_none() {
             continue;
         }
-        let mount = mounted
+        let position = mounted
             .iter()
-            .find(|(own, _)| *own == project.id || *own == project.name);
-        folders.push(match mount {
-            Some((_, dir)) => dir.clone(),
-            None => project.name.into(),
+            .position(|mount| [&project.id, &project.name].contains(&&mount.target.project));
+        folders.push(match position {
+            Some(position) => mounted.remove(position),
+            // The name is not parsed, because it would be a relative path inside another mount.
+            None => PathArgument {
+                argument: project.name.clone().into(),
+                target: ProjectPath {
+                    source: None,
+                    project: project.name,
+                    path: String::new(),
+                },
+            },
         });
     }
     Ok(folders)
@@ -67,54 +98,5 @@ fn is_on(server: &ApiServer, source: &ProjectSource) -> bool {
         ProjectSource::Server(url) => server
             .login()
             .is_some_and(|login| login.url == RegisteredServer::first_url(url)),
-    }
-}
-
-/// A folder as the user has named it, for printing the paths below it in the same way.
-pub struct NamedFolder<'a> {
-    /// The folder as a command's argument.
-    pub argument: &'a Path,
-    /// The folder's path in its project, in the REST API's format.
-    pub path: &'a str,
-}
-
-impl NamedFolder<'_> {
-    /// Returns true if `path`, in the REST API's format, is this folder or is below it.
-    pub fn contains(&self, path: &str) -> bool {
-        Path::new(path.trim_matches('/')).starts_with(self.path.trim_matches('/'))
-    }
-
-    /// Returns `path`, which this folder contains, in a form that can be pasted into a shell.
-    pub fn pasteable(&self, path: &str) -> String {
-        let depth = self.path.split('/').filter(|name| !name.is_empty()).count();
-        let mut full = self.argument.to_owned();
-        for name in DrivePath::from_text(path)
-            .unwrap_or_default()
-            .names()
-            .iter()
-            .skip(depth)
-        {
-            full.push(name.to_string());
-        }
-        shell_quote(&full.to_string_lossy())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_continue_the_argument() {
-        for (argument, path, expected) in [
-            ("home", "", "'home/Trips/New York'"),
-            ("/mnt/home/Trips/", "Trips", "'/mnt/home/Trips/New York'"),
-            (".", "Trips", "'./New York'"),
-        ] {
-            let argument = Path::new(argument);
-            let folder = NamedFolder { argument, path };
-            assert_eq!(folder.pasteable("Trips/New York"), expected);
-            assert_eq!(folder.contains("Trips 2/a"), path.is_empty());
-        }
     }
 }

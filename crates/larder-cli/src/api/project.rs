@@ -44,7 +44,7 @@ enum ProjectCommand {
         /// Storage quota, such as 50GiB
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files [default: the server's
+        /// Number of days to keep earlier versions and deleted files [default: the server's
         /// history-days]
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<u32>,
@@ -65,7 +65,7 @@ enum ProjectCommand {
         /// Storage quota, such as 50GiB, or off
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files, or "default" for the server's
+        /// Number of days to keep earlier versions and deleted files, or "default" for the server's
         /// history-days. A reduction takes effect after 7 days
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<String>,

@@ -1,17 +1,16 @@
 //! `larder search`: searches for files and folders by name.
 
 use super::api_server::{ApiObject, ServerOption};
-use super::folders::{self, NamedFolder};
+use super::folders::{self, PathArgument};
 use crate::context::CliContext;
 use crate::output::{Table, size};
-use crate::project_path::ProjectPath;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
 use larder_rest_proto::{FileEntry, FileType};
 use larder_system::time::to_local;
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The number of matches to request at a time. Those outside the folder are dropped.
@@ -63,25 +62,21 @@ impl SearchArgs {
     fn search(
         &self,
         context: &CliContext,
-        argument: &Path,
+        folder: &PathArgument,
         matches: &mut Vec<Match>,
     ) -> Result<()> {
-        let parsed = ProjectPath::parse(&argument.to_string_lossy())?;
-        let folder = NamedFolder {
-            argument,
-            path: &parsed.path,
-        };
-        let server = self.server.find_for(context, &parsed)?;
-        let project = server.project_api_path(&parsed.project)?;
+        let server = self.server.find_for(context, &folder.target)?;
+        let project = server.project_api_path(&folder.target.project)?;
         let request = format!("{project}/search?q={}", encoded(&self.text));
 
         let mut after = None;
         while matches.len() <= self.limit {
             let page = server.page::<ApiObject<FileEntry>>(&request, after, BATCH_SIZE)?;
             for mut file in page.items {
-                if folder.contains(&file.entry.path) {
-                    file.fields.insert("project".into(), json!(parsed.project));
-                    matches.push((folder.pasteable(&file.entry.path), file));
+                if folder.named().contains(&file.entry.path) {
+                    file.fields
+                        .insert("project".into(), json!(folder.target.project));
+                    matches.push((folder.named().pasteable(&file.entry.path), file));
                 }
             }
             after = page.next_cursor;

@@ -2,8 +2,10 @@
 //! folder.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
+use super::folders::{self, PathArgument};
 use super::{format_expiry, parse_expiry, parse_size};
 use crate::context::CliContext;
+use crate::named_path::NamedPath;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
 use crate::{device_process, escape, prompt, screen, target};
@@ -13,12 +15,12 @@ use larder_core::{Error, ErrorCode, Result};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_device::credentials::RegisteredServer;
-use larder_device::folders;
-use larder_rest_proto::{DeviceFolder, FolderState, NewShare, Project, Share, ShareKind};
+use larder_device::folders::stored;
+use larder_rest_proto::{DeviceFolder, FolderState, NewShare, Share, ShareKind};
 use larder_services::generate_password;
 use larder_system::clock::tick;
 use serde_json::{Value, json};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -48,7 +50,7 @@ enum ShareCommand {
     /// to the folders above it.
     List {
         /// Project, or a file or folder in a project [default: all your projects]
-        path: Option<String>,
+        path: Option<PathBuf>,
     },
     /// Show the link that you have created for viewing a file or folder
     Show {
@@ -106,25 +108,23 @@ impl ShareArgs {
     /// # Errors
     /// `Invalid` for a malformed time; errors from the requests and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let target = match &self.command {
-            ShareCommand::Add(CreateArgs { path: target, .. })
-            | ShareCommand::Remove {
-                project: target, ..
-            }
-            | ShareCommand::Show { path: target }
-            | ShareCommand::List { path: Some(target) } => ProjectPath::parse(target)?,
-            ShareCommand::List { path: None } => {
-                list_all(context, &self.server.find(context)?)?;
+        let path = match &self.command {
+            ShareCommand::Add(CreateArgs { path, .. })
+            | ShareCommand::Remove { project: path, .. }
+            | ShareCommand::Show { path } => PathArgument::parse(path)?,
+            ShareCommand::List { path } => {
+                list(context, &self.server, path.as_deref())?;
                 return Ok(ExitCode::SUCCESS);
             }
         };
-        let server = self.server.find_for(context, &target)?;
+        let target = &path.target;
+        let server = self.server.find_for(context, target)?;
         let shares_path = format!("{}/shares", server.project_api_path(&target.project)?);
 
         match self.command {
             ShareCommand::Add(args) => {
-                check_sent(context, &args.path, &target)?;
-                warn_of_unsent_folders(context, &server, &target);
+                check_sent(context, &args.path, target)?;
+                warn_of_unsent_folders(context, &server, target);
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
@@ -132,27 +132,20 @@ impl ShareArgs {
                 let mut created = args.create(&server, &shares_path, &target.path)?;
                 let note = server.make_link_absolute(&mut created);
                 context.show(&created, |share: ApiObject<Share>| {
-                    format_created(&share.entry, share.added_field("generated_password"), note)
+                    let password = share.added_field("generated_password");
+                    format_created(&share.entry, path.named(), password, note)
                 })?;
             }
-            ShareCommand::Show { path } => {
-                check_sent(context, &path, &target)?;
-                warn_of_unsent_folders(context, &server, &target);
-                show_own(context, server, &shares_path, &target.path)?;
-            }
-            ShareCommand::List { .. } => {
-                let api_path = if target.path.is_empty() {
-                    shares_path
-                } else {
-                    format!("{shares_path}?path={}", encoded(&target.path))
-                };
-                let listed = Value::Array(server.list(&api_path)?);
-                context.show_entries::<Share>(&listed, |shares| format_shares(shares, &[]))?;
+            ShareCommand::Show { path: argument } => {
+                check_sent(context, &argument, target)?;
+                warn_of_unsent_folders(context, &server, target);
+                show_own(context, server, &shares_path, path.named())?;
             }
             ShareCommand::Remove { id, .. } => {
                 server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
                 context.print(&format!("Removed {id}"), &json!({ "id": id }));
             }
+            ShareCommand::List { .. } => unreachable!("the list was printed above"),
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -276,7 +269,7 @@ fn unsent_folders(
 ) -> Result<Vec<DeviceFolder>> {
     let store = device_process::locate(context, login)?;
     let shared = Path::new("/").join(&target.path);
-    let mut covered = folders::stored(&store.data)?;
+    let mut covered = stored(&store.data)?;
     covered.retain(|folder| {
         let remote = Path::new(&folder.remote);
         [&folder.project, &folder.project_name].contains(&&target.project)
@@ -312,7 +305,13 @@ fn confirm_whole_project(project: &str) -> Result<()> {
 }
 
 /// Prints the user's newest link for viewing `path`. Asks for the password only if there is one.
-fn show_own(context: &CliContext, server: ApiServer, shares_path: &str, path: &str) -> Result<()> {
+fn show_own(
+    context: &CliContext,
+    server: ApiServer,
+    shares_path: &str,
+    named: NamedPath<'_>,
+) -> Result<()> {
+    let path = named.path;
     let find = |server: &ApiServer| {
         let mut shares: Vec<Share> =
             server.list(&format!("{shares_path}?path={}", encoded(path)))?;
@@ -329,8 +328,8 @@ fn show_own(context: &CliContext, server: ApiServer, shares_path: &str, path: &s
             .into_iter()
             .max_by_key(|share| share.created_at.clone());
         newest.ok_or_else(|| {
-            Error::not_found(format!("you have no link to /{path}"))
-                .with_hint("create one with `larder share add`")
+            Error::not_found(format!("you have no link to {}", named.argument.display()))
+                .with_hint("add one with `larder share add`")
         })
     };
     find(&server)?;
@@ -340,27 +339,40 @@ fn show_own(context: &CliContext, server: ApiServer, shares_path: &str, path: &s
     let mut share = json!(find(&server)?);
     let note = server.make_link_absolute(&mut share);
     context.show(&share, |share: ApiObject<Share>| {
-        format_created(&share.entry, None, note)
+        format_created(&share.entry, named, None, note)
     })
 }
 
-/// Prints the links of all projects of which the user is a member.
-fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
-    let mut projects: Vec<Project> = server.list("/api/projects")?;
-    projects.retain(|project| project.role.is_some());
+/// Prints the links that reach `path`, or else those of all projects of which the user is a member.
+fn list(context: &CliContext, option: &ServerOption, path: Option<&Path>) -> Result<()> {
+    let folders = folders::expand(context, option, path)?;
     let mut shares = Vec::new();
-    for project in &projects {
-        shares.extend(
-            server.list::<Value>(&format!("/api/projects/{}/shares", encoded(&project.id)))?,
-        );
+    for folder in &folders {
+        let ProjectPath { project, path, .. } = &folder.target;
+        let server = option.find_for(context, &folder.target)?;
+        let mut request = format!("{}/shares", server.project_api_path(project)?);
+        if !path.is_empty() {
+            request += &format!("?path={}", encoded(path));
+        }
+        for share in server.list::<ApiObject<Share>>(&request)? {
+            shares.push((folder.named(), share));
+        }
     }
-    context.show(&Value::Array(shares), |objects: Vec<ApiObject<Share>>| {
-        let shares: Vec<Share> = objects.into_iter().map(|object| object.entry).collect();
-        format_shares(&shares, &projects)
-    })
+
+    let listed = shares.iter().map(|(_, share)| json!(share)).collect();
+    let rows: Vec<_> = shares
+        .into_iter()
+        .map(|(named, share)| (named, share.entry))
+        .collect();
+    context.show(&listed, |_: Value| format_shares(&rows))
 }
 
-fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
+fn format_created(
+    share: &Share,
+    named: NamedPath<'_>,
+    generated: Option<&str>,
+    note: Option<&str>,
+) -> String {
     let link = share.link.as_deref().unwrap_or_default();
     let server = if link.starts_with('/') {
         "https://HOST:PORT"
@@ -372,7 +384,7 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
     if let Some(password) = generated {
         fields.add("Password", format!("{password} (shown only once)"));
     }
-    fields.add("Opens", format_path(share));
+    fields.add("Opens", format_path(share, named));
     fields.add("Allows", format_permissions(share));
     fields.add("Expires", format_expiry(share.expires.as_deref()));
     fields.add("ID", &share.id);
@@ -380,30 +392,22 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
     fields.to_string()
 }
 
-/// Formats a table of links. The path of a link into one of `projects` starts with that project's
-/// name.
-fn format_shares(shares: &[Share], projects: &[Project]) -> String {
+/// Formats a table of links, each with a path in its project.
+fn format_shares(shares: &[(NamedPath<'_>, Share)]) -> String {
     if shares.is_empty() {
         return "No share links. Add one with `larder share add`.\n".to_owned();
     }
     let mut table = Table::new(["ID", "Opens", "Allows", "Password", "Expires", "Created by"]);
-    for share in shares {
+    for (named, share) in shares {
         let password = if share.password { "yes" } else { "no" };
         let Share { id, by, .. } = share;
-        let opens = match projects.iter().find(|project| project.id == share.project) {
-            Some(project) if share.path.is_some() => {
-                format!("{}{}", project.name, format_path(share))
-            }
-            Some(project) => format!("{} in {}", format_path(share), project.name),
-            None => format_path(share),
-        };
         let mut allows = format_permissions(share);
         if share.inactive {
             allows += " (inactive)";
         }
         table.add([
             id.clone(),
-            opens,
+            format_path(share, *named),
             allows,
             password.into(),
             format_expiry(share.expires.as_deref()),
@@ -413,11 +417,11 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
     table.to_string()
 }
 
-fn format_path(share: &Share) -> String {
-    share
-        .path
-        .as_ref()
-        .map_or_else(|| "(deleted)".to_owned(), |path| format!("/{path}"))
+fn format_path(share: &Share, named: NamedPath<'_>) -> String {
+    match &share.path {
+        Some(path) => named.pasteable(path),
+        None => format!("(deleted) in {}", named.pasteable("")),
+    }
 }
 
 fn format_permissions(share: &Share) -> String {
@@ -457,11 +461,15 @@ mod tests {
             "downloads": 1000,
             "link": "/s/SECRET",
         }));
+        let named = NamedPath {
+            argument: Path::new("home"),
+            path: "",
+        };
         assert_eq!(
-            format_created(&created, Some("hidden"), Some("a")),
+            format_created(&created, named, Some("hidden"), Some("a")),
             "Link      https://HOST:PORT/s/SECRET\nPassword  hidden (shown only once)\n\
-             Opens     /a\\x1bb\nAllows    1,000 more downloads\nExpires   never\nID        0123\n\
-             Note      a\n"
+             Opens     'home/a\\x1bb'\nAllows    1,000 more downloads\nExpires   never\n\
+             ID        0123\nNote      a\n"
         );
         let upload = Share {
             files: Some(2000),
@@ -469,10 +477,10 @@ mod tests {
             ..Share::default()
         };
         assert_eq!(
-            format_shares(&[created, upload], &[]),
-            "ID    Opens      Allows                Password  Expires  Created by\n\
-             0123  /a\\x1bb    1,000 more downloads  yes       never    anna\n\
-             \x20     (deleted)  up to 2,000 uploads   no        soon\n"
+            format_shares(&[(named, created), (named, upload)]),
+            "ID    Opens              Allows                Password  Expires  Created by\n\
+             0123  'home/a\\x1bb'      1,000 more downloads  yes       never    anna\n\
+             \x20     (deleted) in home  up to 2,000 uploads   no        soon\n"
         );
     }
 }

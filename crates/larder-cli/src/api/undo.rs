@@ -1,20 +1,21 @@
 //! `larder undo`: takes back the changes of one user or device, after a preview.
 
 use super::api_server::{ApiServer, ServerOption};
+use super::folders::{self, PathArgument};
 use crate::context::CliContext;
-use crate::output::{self, count, number};
-use crate::project_path::ProjectPath;
-use crate::{escape, progress, prompt};
+use crate::named_path::{NamedPath, pasteable};
+use crate::output::{count, number};
+use crate::{escape, progress, prompt, target};
 use clap::Args;
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, Role, Stop};
 use larder_daemon::control::client;
 use larder_drive::Clock;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::RestCall;
-use larder_rest_proto::{ChangesToUndo, RestoreProblem, UndoAction, UndoResult};
-use larder_system::shell::shell_quote;
+use larder_rest_proto::{ChangesToUndo, Project, RestoreProblem, UndoAction, UndoResult};
 use larder_system::time;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Maximum number of changes that the preview lists, unless `--verbose` is given.
@@ -29,9 +30,8 @@ const MAX_PREVIEWED: usize = 10;
 pub struct UndoArgs {
     #[command(flatten)]
     server: ServerOption,
-    /// Undo only changes in this project, folder or file
-    #[arg(default_value = "home")]
-    path: String,
+    /// Undo only changes in this project, folder or file [default: all projects that you can edit]
+    path: Option<PathBuf>,
     /// Undo only changes by this user [default: everyone]
     #[arg(long, value_name = "USER")]
     by: Option<String>,
@@ -50,9 +50,17 @@ pub struct UndoArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Take back your last `undo` in the project
-    #[arg(long, conflicts_with_all = ["by", "device", "since", "until", "dry_run"])]
+    /// Take back your last `undo` in the project PATH
+    #[arg(long, requires = "path", conflicts_with_all = ["by", "device", "since", "until", "dry_run"])]
     back: bool,
+}
+
+/// The part of an undo that is within one project. The server undoes one project at a time.
+struct Part {
+    path: PathArgument,
+    server: ApiServer,
+    /// The API path of the project.
+    api_path: String,
 }
 
 impl UndoArgs {
@@ -62,36 +70,28 @@ impl UndoArgs {
     /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given;
     /// `NotFound` if no changes match; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let project_path = ProjectPath::parse(&self.path)?;
-        let server = self.server.find_for(context, &project_path)?;
-        let api_path = format!("{}/undo", server.project_api_path(&project_path.project)?);
         let Some(since) = &self.since else {
             // Only `--back` can be used without `--since`.
-            let response = request(&server, &api_path, None)?;
-            return finish(context, &response, "");
+            return self.take_back(context);
         };
 
         let now = Clock::system().now();
-        let parse_time = |text: &str| time::parse(text, now).map(time::rfc3339_nanos);
-        let mut selection = ChangesToUndo {
-            since: parse_time(since)?,
-            until: self.until.as_deref().map(parse_time).transpose()?,
-            by: self.by,
-            device: self.device,
-            path: Some(project_path.path),
-            preview: true,
+        let since = time::parse(since, now)?;
+        let until = self.until.as_deref().map(|until| time::parse(until, now));
+        let selection = ChangesToUndo {
+            since: time::rfc3339_nanos(since),
+            until: until.transpose()?.map(time::rfc3339_nanos),
+            by: self.by.clone(),
+            device: self.device.clone(),
+            path: None,
+            preview: false,
         };
 
+        let mut parts = self.parts(context)?;
         if !self.yes {
-            let response = request(&server, &api_path, Some(&selection))?;
-            let limit = if context.options.verbose {
-                usize::MAX
-            } else {
-                MAX_PREVIEWED
-            };
-            let preview = format_preview(&require_changes(&response)?, limit);
+            let preview;
+            (parts, preview) = self.preview(context, parts, &selection)?;
             if self.dry_run {
-                context.print(preview.trim_end(), &response);
                 return Ok(ExitCode::SUCCESS);
             }
 
@@ -105,93 +105,215 @@ impl UndoArgs {
                 return Ok(ExitCode::FAILURE);
             }
         }
+        undo(context, parts, &selection)
+    }
 
-        selection.preview = false;
-        let response = request(&server, &api_path, Some(&selection))?;
-        require_changes(&response)?;
+    /// Takes back the user's last undo in one project.
+    fn take_back(self, context: &CliContext) -> Result<ExitCode> {
+        let path = PathArgument::parse(self.path.expect("clap requires a path"))?;
+        // Inside a mount, the name of another project would be a path in the mounted project.
+        if !path.target.path.is_empty() {
+            let message = format!("{} is not the top of a project", path.argument.display());
+            return Err(Error::invalid(message).with_hint(
+                "give the project's folder in a mount, or its name from outside any mount",
+            ));
+        }
 
-        let project = if self.path == "home" {
-            String::new()
+        let part = Part::find(context, &self.server, path)?;
+        let response = part.request(None, Some(&Stop::new()))?;
+        Ok(exit_code(part.print_result(context, response, "")?))
+    }
+
+    /// Returns the projects to undo. If there are several, leaves out those that are read-only.
+    fn parts(&self, context: &CliContext) -> Result<Vec<Part>> {
+        let paths = folders::expand(context, &self.server, self.path.as_deref())?;
+        let has_several = paths.len() > 1;
+
+        let mut parts = Vec::new();
+        for path in paths {
+            let part = Part::find(context, &self.server, path)?;
+            if !has_several || part.is_writable()? {
+                parts.push(part);
+            }
+        }
+
+        if parts.is_empty() {
+            return Err(Error::denied("you cannot edit any project"));
+        }
+        Ok(parts)
+    }
+
+    /// Returns the parts that have matching changes, and a description of these changes. With
+    /// `--dry-run`, also prints them.
+    fn preview(
+        &self,
+        context: &CliContext,
+        parts: Vec<Part>,
+        selection: &ChangesToUndo,
+    ) -> Result<(Vec<Part>, String)> {
+        let limit = if context.options.verbose {
+            usize::MAX
         } else {
-            format!(" {}", shell_quote(&self.path))
+            MAX_PREVIEWED
         };
-        finish(
-            context,
-            &response,
-            &format!("To take this back, run `larder undo{project} --back`\n"),
-        )
+        let selection = ChangesToUndo {
+            preview: true,
+            ..selection.clone()
+        };
+
+        let mut matching = Vec::new();
+        let mut description = String::new();
+        for part in parts {
+            // A preview needs no cancellation, and Ctrl-C must still work at the prompt after it.
+            let response = part.request(Some(&selection), None)?;
+            let result: UndoResult = client::decode(&response)?;
+            if is_empty(&result) {
+                continue;
+            }
+
+            let text = format_preview(part.path.named(), &result, limit);
+            if self.dry_run {
+                part.print(context, &text, response);
+            }
+            description += &text;
+            matching.push(part);
+        }
+
+        if matching.is_empty() {
+            return Err(no_changes_error(&selection));
+        }
+        Ok((matching, description))
     }
 }
 
-/// Undoes or previews `selection`, while showing the progress. Without a selection, takes back the
-/// last undo.
-fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) -> Result<Value> {
-    let method = if selection.is_some() {
-        "POST"
-    } else {
-        "DELETE"
-    };
-    let body = selection.map(|selection| json!(selection));
-    let call = RestCall {
-        method: method.to_owned(),
-        path: path.to_owned(),
-        body,
-    };
+/// Undoes `selection` in each of `parts`. A project that fails does not stop the others.
+fn undo(context: &CliContext, parts: Vec<Part>, selection: &ChangesToUndo) -> Result<ExitCode> {
+    let interrupted = Stop::new();
+    let mut has_matches = false;
+    let mut problem_count = 0;
+    target::for_each_drive(parts, |part| {
+        if interrupted.is_set() {
+            let path = part.path.argument.display();
+            return Err(Error::unavailable(format!(
+                "{path}: interrupted before the undo began"
+            )));
+        }
 
-    // A preview needs no cancellation, and Ctrl-C must still work at the prompt that follows it.
-    let is_preview = selection.is_some_and(|selection| selection.preview);
-    let is_cancelable = !is_preview;
-    progress::show_during(|report| {
-        let show = |progress: TaskProgress| {
-            let step = match progress.step.as_str() {
-                "checking" => "Checking for conflicts",
-                "applying" => "Undoing",
-                _ => "Reading the history",
+        let response = part.request(Some(selection), Some(&interrupted))?;
+        if !is_empty(&client::decode(&response)?) {
+            let project = part.path.named().pasteable("");
+            let footer = format!("To take this back, run `larder undo {project} --back`\n");
+            problem_count += part.print_result(context, response, &footer)?;
+            has_matches = true;
+        }
+        Ok(())
+    })?;
+
+    if !has_matches {
+        return Err(no_changes_error(selection));
+    }
+    Ok(exit_code(problem_count))
+}
+
+impl Part {
+    fn find(context: &CliContext, option: &ServerOption, path: PathArgument) -> Result<Self> {
+        let server = option.find_for(context, &path.target)?;
+        let api_path = server.project_api_path(&path.target.project)?;
+        Ok(Self {
+            path,
+            server,
+            api_path,
+        })
+    }
+
+    fn is_writable(&self) -> Result<bool> {
+        let project: Project =
+            client::decode(&self.server.request("GET", &self.api_path, None)?)?;
+        let may_edit = project.role.is_some_and(|role| role.includes(Role::Editor));
+        Ok(may_edit && !project.in_place)
+    }
+
+    /// Undoes or previews `selection`, while showing the progress. Without a selection, takes back
+    /// the last undo. See [`ApiServer::request_with_progress`] for `interrupted`.
+    fn request(
+        &self,
+        selection: Option<&ChangesToUndo>,
+        interrupted: Option<&Stop>,
+    ) -> Result<Value> {
+        let body = selection.map(|selection| {
+            json!(ChangesToUndo {
+                path: Some(self.path.target.path.clone()),
+                ..selection.clone()
+            })
+        });
+        let call = RestCall {
+            method: if body.is_some() { "POST" } else { "DELETE" }.to_owned(),
+            path: format!("{}/undo", self.api_path),
+            body,
+        };
+
+        let response = progress::show_during(|report| {
+            let show = |progress: TaskProgress| {
+                let step = match progress.step.as_str() {
+                    "checking" => "Checking for conflicts",
+                    "applying" => "Undoing",
+                    _ => "Reading the history",
+                };
+                report(&TaskProgress {
+                    step: step.to_owned(),
+                    ..progress
+                });
             };
-            report(&TaskProgress {
-                step: step.to_owned(),
-                ..progress
-            });
-        };
-        show(TaskProgress::default());
-        server.request_with_progress(call, is_cancelable, &show)
-    })
+            show(TaskProgress::default());
+            self.server.request_with_progress(call, interrupted, &show)
+        });
+        response.map_err(|error| error.context(self.path.argument.display()))
+    }
+
+    /// Prints the result, followed by `footer` if anything has changed. Returns the number of
+    /// skipped items.
+    fn print_result(&self, context: &CliContext, response: Value, footer: &str) -> Result<u64> {
+        let result: UndoResult = client::decode(&response)?;
+        let named = self.path.named();
+        let mut text = format!(
+            "Undid {} in {}{}\n",
+            count(change_count(&result), "change"),
+            pasteable(named.argument),
+            format_counts(&result)
+        );
+        text += &format_problems("Skipped", named, &result.problems, result.problem_count);
+        if change_count(&result) > 0 {
+            text += footer;
+        }
+
+        self.print(context, &text, response);
+        Ok(result.problem_count)
+    }
+
+    fn print(&self, context: &CliContext, text: &str, mut response: Value) {
+        response["folder"] = json!(self.path.argument.to_string_lossy());
+        context.print(text.trim_end(), &response);
+    }
 }
 
-/// Decodes the response, and fails if no change matches. A mistyped name should not look like a
+/// Returns the error for an undo that matches nothing. A mistyped name should not look like a
 /// success.
-fn require_changes(response: &Value) -> Result<UndoResult> {
-    let result: UndoResult = client::decode(response)?;
-    if change_count(&result) == 0 && result.problem_count == 0 {
-        let message = format!(
-            "no matching changes since {}",
-            time::to_local(&result.since)
-        );
-        return Err(
-            Error::not_found(message).with_hint("`larder versions PATH` shows who changed a file")
-        );
-    }
-    Ok(result)
+fn no_changes_error(selection: &ChangesToUndo) -> Error {
+    let since = time::to_local(&selection.since);
+    Error::not_found(format!("no matching changes since {since}"))
+        .with_hint("`larder versions PATH` shows who changed a file")
 }
 
-/// Prints the result, followed by `footer` if anything has changed.
-fn finish(context: &CliContext, response: &Value, footer: &str) -> Result<ExitCode> {
-    let result: UndoResult = client::decode(response)?;
-    let mut text = format!(
-        "Undid {}{}\n",
-        count(change_count(&result), "change"),
-        format_counts(&result)
-    );
-    text += &format_problems("Skipped", &result.problems, result.problem_count);
-    if change_count(&result) > 0 {
-        text += footer;
-    }
-    context.print(text.trim_end(), response);
-    Ok(if result.problem_count == 0 {
+fn exit_code(problem_count: u64) -> ExitCode {
+    if problem_count == 0 {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
-    })
+    }
+}
+
+fn is_empty(result: &UndoResult) -> bool {
+    change_count(result) == 0 && result.problem_count == 0
 }
 
 fn change_count(result: &UndoResult) -> u64 {
@@ -225,12 +347,13 @@ fn format_counts(result: &UndoResult) -> String {
     }
 }
 
-fn format_preview(preview: &UndoResult, limit: usize) -> String {
+fn format_preview(named: NamedPath<'_>, preview: &UndoResult, limit: usize) -> String {
     let total = change_count(preview);
     let since = time::to_local(&preview.since);
     let mut text = format!(
-        "This undoes {} since {since}{}:\n",
+        "This undoes {} in {} since {since}{}:\n",
         count(total, "change"),
+        escape::line(&pasteable(named.argument)),
         format_counts(preview)
     );
 
@@ -242,8 +365,12 @@ fn format_preview(preview: &UndoResult, limit: usize) -> String {
             UndoAction::Remove => "delete",
         };
         let paths = match &change.from {
-            Some(from) => format!("{} -> {}", output::path(from), output::path(&change.path)),
-            None => output::path(&change.path),
+            Some(from) => format!(
+                "{} -> {}",
+                named.pasteable(from),
+                named.pasteable(&change.path)
+            ),
+            None => named.pasteable(&change.path),
         };
         text += &format!("  {verb:<8} {}\n", escape::line(&paths));
     }
@@ -253,11 +380,16 @@ fn format_preview(preview: &UndoResult, limit: usize) -> String {
     }
 
     let problems = &preview.problems[..preview.problems.len().min(limit)];
-    text + &format_problems("It skips", problems, preview.problem_count)
+    text + &format_problems("It skips", named, problems, preview.problem_count)
 }
 
 /// Lists the paths that a restore or an undo skipped, under a title that starts with `verb`.
-pub fn format_problems(verb: &str, problems: &[RestoreProblem], total: u64) -> String {
+pub fn format_problems(
+    verb: &str,
+    named: NamedPath<'_>,
+    problems: &[RestoreProblem],
+    total: u64,
+) -> String {
     if total == 0 {
         return String::new();
     }
@@ -265,7 +397,7 @@ pub fn format_problems(verb: &str, problems: &[RestoreProblem], total: u64) -> S
     for RestoreProblem { path, message, .. } in problems {
         text += &format!(
             "  {}: {}\n",
-            escape::line(&output::path(path)),
+            escape::line(&named.pasteable(path)),
             escape::line(message)
         );
     }
@@ -294,15 +426,19 @@ mod tests {
             "problems": [{ "path": "b", "code": "conflict", "message": "it has been changed again since" }],
         });
         expect![[r#"
-            This undoes 1,202 changes since 14:00 (1,200 overwritten, 1 deleted, 1 new):
-              revert   /a.locked -> /a\x1b
-              delete   /README
+            This undoes 1,202 changes in home since 14:00 (1,200 overwritten, 1 deleted, 1 new):
+              revert   home/a.locked -> 'home/a\x1b'
+              delete   home/README
               and 1,200 more
             It skips 1 item:
-              /b: it has been changed again since
+              home/b: it has been changed again since
         "#]]
         .assert_eq(&format_preview(
-            &require_changes(&preview).expect("the preview is valid"),
+            NamedPath {
+                argument: "home".as_ref(),
+                path: "",
+            },
+            &client::decode(&preview).expect("the preview is valid"),
             2,
         ));
     }

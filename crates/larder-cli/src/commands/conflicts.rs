@@ -19,6 +19,7 @@ use larder_device::origin_file::OriginFile;
 use larder_device_proto::NewPlace;
 use larder_rest_proto::{ChangeAuthor, ConflictCause};
 use larder_sync::conflict::Keep;
+use larder_system::shell::shell_quote;
 use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
@@ -29,8 +30,7 @@ use std::process::ExitCode;
 #[derive(Args, Debug)]
 pub struct ConflictsArgs {
     /// Folder in a mounted project, or a synced or published folder; with --keep, either of the two
-    /// conflicting files [default: the current directory if it is in a mounted project, or else all
-    /// mounts and folders]
+    /// conflicting files [default: all mounts and folders]
     path: Option<PathBuf>,
     /// Resolve the conflict by keeping the file, its conflict copy, or both
     #[arg(
@@ -419,7 +419,7 @@ fn format_resolved(keep: Keep, response: &ListedConflict) -> String {
 fn full_paths(conflict: &ListedConflict) -> [String; 2] {
     let mount = conflict.mount.as_deref().unwrap_or_default();
     let copy = conflict.copy.as_ref().unwrap_or(&conflict.path);
-    [&conflict.path, copy].map(|path| format!("{mount}{path}"))
+    [&conflict.path, copy].map(|path| shell_quote(&format!("{mount}{path}")))
 }
 
 #[cfg(test)]
@@ -470,7 +470,7 @@ mod tests {
         );
         assert!(
             shown.contains("  /home/anna/B/letter\n")
-                && shown.ends_with("  /home/anna/B/letter (2)\n"),
+                && shown.ends_with("  '/home/anna/B/letter (2)'\n"),
             "{shown}"
         );
 

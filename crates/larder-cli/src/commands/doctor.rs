@@ -303,7 +303,7 @@ fn drive_status(settings: &StoreSettings) -> Result<Option<StatusResponse>, Find
 /// Returns a finding for each of a server's problems, or one that says that there are none.
 fn list_problems(problems: &[ServerProblem], command_prefix: &str) -> Vec<Finding> {
     if problems.is_empty() {
-        return vec![Finding::fine("health", "all is well".into())];
+        return vec![Finding::fine("health", "no problems".into())];
     }
 
     let mut findings = Vec::new();

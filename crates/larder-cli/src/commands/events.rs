@@ -12,6 +12,7 @@ use larder_daemon::control::client;
 use larder_daemon::control::events::{DriveEvent, PushEvent};
 use larder_daemon::control::fetches::TransferResponse;
 use larder_daemon::control::protocol::ControlRequest;
+use larder_system::data_directory::is_device;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -37,7 +38,12 @@ impl EventsArgs {
                     .resolve(&path)
                     .map(|(store, path)| (store, Some(path)))?,
             },
-            None => (context.store_or_mount()?, Some(Vec::new())),
+            None => {
+                // The root of a device covers all its projects, but that of a server is `home`.
+                let store = context.store_or_mount()?;
+                let root = is_device(&store.data).then(Vec::new);
+                (store, root)
+            }
         };
         let mut out = std::io::stdout().lock();
         let mut outcome = Ok(());

@@ -3,22 +3,22 @@
 
 use crate::context::CliContext;
 use crate::output::{count, size};
-use crate::target::{follow_symlinks, remote};
+use crate::target::{follow_symlinks, for_each_drive, remote, split_by_project};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_drive::fetch::FetchSummary;
 use larder_policy::Rate;
-use serde_json::Value;
-use std::path::PathBuf;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Download a file or folder to this device in the background
 #[derive(Args, Debug)]
 pub struct FetchArgs {
-    /// File or folder in a mounted project. The command returns as soon as the fetch is queued
+    /// File or folder in a mount. The command returns as soon as the fetch is queued
     path: PathBuf,
     /// Priority, from 1 (lowest) to 10 (highest)
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=10))]
@@ -37,7 +37,27 @@ impl FetchArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from [`send_to_mount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&follow_symlinks(&self.path)?)?;
+        let mut total: Option<FetchSummary> = None;
+        let folders = split_by_project(&follow_symlinks(&self.path)?)?;
+        let outcome = for_each_drive(folders, |folder| {
+            let queued = self.queue(context, &folder)?;
+            let total = total.get_or_insert_default();
+            total.files += queued.files;
+            total.missing_bytes += queued.missing_bytes;
+            total.local_files += queued.local_files;
+            total.local_bytes += queued.local_bytes;
+            Ok(())
+        });
+
+        if let Some(total) = total {
+            context.print(&summary(&total), &json!(total));
+        }
+        outcome.map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Queues a file or folder within one project.
+    fn queue(&self, context: &CliContext, path: &Path) -> Result<FetchSummary> {
+        let (data, target) = remote(path)?;
         let request = ControlRequest::Fetch {
             path: target.bytes(),
             priority: self.priority,
@@ -47,9 +67,7 @@ impl FetchArgs {
                 .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
             limit_bytes_per_s: self.limit.map(Rate::bytes_per_s),
         };
-        let response = send_to_mount(context, data, &request)?;
-        context.print(&summary(&client::decode(&response)?), &response);
-        Ok(ExitCode::SUCCESS)
+        client::decode(&send_to_mount(context, data, &request)?)
     }
 }
 

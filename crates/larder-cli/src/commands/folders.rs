@@ -3,8 +3,10 @@
 use super::autostart;
 use super::push::add_device_problems;
 use super::serve::base_plan;
+use crate::api::api_server::ServerOption;
 use crate::context::CliContext;
 use crate::output::{Fields, Table};
+use crate::project_path::{ProjectPath, is_local_path};
 use crate::sync_state::{own_files, state_directory};
 use crate::{device_process, escape, progress, prompt, target};
 use clap::{Args, Subcommand};
@@ -18,7 +20,7 @@ use larder_daemon::{background, sd_notify};
 use larder_device::credentials::RegisteredServer;
 use larder_device::folders::{self, Folder, FolderMode, StoredPath, SyncOptions};
 use larder_device::problems;
-use larder_rest_proto::{DeviceFolder, FolderState, HOME, ScheduleEntry};
+use larder_rest_proto::{DeviceFolder, FolderState, HOME, Project, ScheduleEntry};
 use larder_system::data_directory::is_device;
 use larder_system::paths;
 use larder_system::shell::shell_quote;
@@ -177,6 +179,33 @@ pub fn resolve(
         mode,
         schedule: None,
     })
+}
+
+/// Returns the server's side of a folder as `PROJECT/PATH`. `argument` may also be a path in a mount
+/// of `login`.
+///
+/// # Errors
+/// `Invalid` for any other local path; errors from looking up the project.
+pub fn destination(
+    context: &CliContext,
+    login: &RegisteredServer,
+    argument: &str,
+) -> Result<String> {
+    if !is_local_path(argument) {
+        return Ok(argument.to_owned());
+    }
+
+    let target = ProjectPath::parse(argument)?;
+    let server = ServerOption::default().find_for(context, &target)?;
+    if server.login().is_none_or(|other| other.url != login.url) {
+        let message = format!("{argument} is not in a mount of {}", login.address());
+        return Err(Error::invalid(message).with_hint("give a project path such as home/docs"));
+    }
+
+    // A mount knows its project by ID, but the list of folders shows the name.
+    let project = server.request("GET", &server.project_api_path(&target.project)?, None)?;
+    let Project { name, .. } = client::decode(&project)?;
+    Ok(format!("{name}/{}", target.path))
 }
 
 /// Returns the options of a sync without flags.

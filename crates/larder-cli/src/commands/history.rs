@@ -5,10 +5,11 @@
 //! unreachable or does not know the path.
 
 use crate::api::api_server::{ApiObject, ApiServer, ServerOption};
-use crate::api::folders::{self, NamedFolder};
+use crate::api::folders;
 use crate::api::undo::format_problems;
 use crate::context::CliContext;
-use crate::output::{self, Table, count, size};
+use crate::named_path::{NamedPath, pasteable};
+use crate::output::{Table, count, size};
 use crate::project_path::{ProjectPath, is_local_path};
 use crate::purge::{collect_garbage, explain_full_disk, format_purged};
 use crate::version_times::VersionsAt;
@@ -135,7 +136,9 @@ impl VersionsArgs {
             })?;
         context.show(
             &versions.into_iter().rev().collect(),
-            |versions: Vec<FileVersion>| format_versions(&versions, is_fallback),
+            |versions: Vec<FileVersion>| {
+                format_versions(&versions, history.named(&self.path), is_fallback)
+            },
         )?;
         Ok(ExitCode::SUCCESS)
     }
@@ -165,10 +168,7 @@ impl DeletedArgs {
         // A project that fails must not hide the files of the others.
         let outcome = target::for_each_drive(folders, |argument| {
             let history = PathHistory::find(context, &argument)?;
-            let folder = NamedFolder {
-                argument: &argument,
-                path: &history.path,
-            };
+            let folder = history.named(&argument);
             let page = self.list(context, &history)?;
             for mut file in page.items {
                 file.fields
@@ -197,9 +197,17 @@ impl DeletedArgs {
 
     /// Returns the folders to list, each within one project.
     fn folders(&self, context: &CliContext) -> Result<Vec<PathBuf>> {
-        let expanded = folders::expand(context, &ServerOption::default(), self.path.as_deref());
-        if expanded.as_ref().is_ok_and(|folders| !folders.is_empty()) {
-            return expanded;
+        if let Some(path) = &self.path {
+            return target::split_by_project(path);
+        }
+        let expanded = folders::expand(context, &ServerOption::default(), None);
+        if let Ok(folders) = &expanded
+            && !folders.is_empty()
+        {
+            return Ok(folders
+                .iter()
+                .map(|folder| folder.argument.clone())
+                .collect());
         }
 
         // A drive whose disk is missing must not be mistaken for a mount of another server.
@@ -208,7 +216,7 @@ impl DeletedArgs {
 
         // Mounts have a history even if their server is unreachable, or belongs to another user.
         let mounted = target::mounted_projects()?;
-        if self.path.is_none() && context.options.data.is_none() && !mounted.is_empty() {
+        if context.options.data.is_none() && !mounted.is_empty() {
             return Ok(mounted.into_iter().map(|(_, dir)| dir).collect());
         }
         // A drive that has never been served has no users, and only the project `home`.
@@ -250,13 +258,45 @@ impl RestoreArgs {
     /// Restores the file or folder, and prints what has changed. Fails if any path could not be
     /// restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let at = match self.at {
-            Some(at) => Some(time::parse(&at, Clock::system().now())?),
+        let at = match &self.at {
+            Some(at) => Some(time::parse(at, Clock::system().now())?),
             None => None,
         };
-        let history = PathHistory::find(context, &self.path)?;
+        // Only a time means the same in every project.
+        let paths = if at.is_some() && self.to.is_none() {
+            target::split_by_project(&self.path)?
+        } else {
+            vec![self.path.clone()]
+        };
+
+        let has_several = paths.len() > 1;
+        let mut problem_count = 0;
+        target::for_each_drive(paths, |path| {
+            let restored = match self.restore(context, &path, at) {
+                Err(error) if has_several => return Err(error.context(path.display())),
+                restored => restored?,
+            };
+            problem_count += restored.problem_count;
+            Ok(())
+        })?;
+
+        Ok(if problem_count == 0 {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+
+    /// Restores a file or folder within one project, and prints what has changed.
+    fn restore(
+        &self,
+        context: &CliContext,
+        path: &Path,
+        at: Option<Timestamp>,
+    ) -> Result<RestoredFile> {
+        let history = PathHistory::find(context, path)?;
         let to = match &self.to {
-            Some(to) => Some(history.resolve_in_same_project(&self.path, to)?),
+            Some(to) => Some(history.resolve_in_same_project(path, to)?),
             None => None,
         };
 
@@ -290,14 +330,15 @@ impl RestoreArgs {
         })?;
 
         let restored: RestoredFile = client::decode(&response)?;
-        let path = self.to.unwrap_or(self.path);
-        context.print(format_restored(&path, &restored).trim_end(), &response);
-
-        Ok(if restored.problem_count == 0 {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        })
+        let destination = NamedPath {
+            argument: self.to.as_deref().unwrap_or(path),
+            path: to.as_ref().unwrap_or(&history.path),
+        };
+        context.print(
+            format_restored(destination, &restored).trim_end(),
+            &response,
+        );
+        Ok(restored)
     }
 }
 
@@ -358,6 +399,14 @@ impl PathHistory {
             path,
             store: None,
         }))
+    }
+
+    /// Pairs the path with the `argument` that it was found by.
+    fn named<'a>(&'a self, argument: &'a Path) -> NamedPath<'a> {
+        NamedPath {
+            argument,
+            path: &self.path,
+        }
     }
 
     /// Returns the versions of the path, newest first.
@@ -619,7 +668,7 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
 }
 
 /// Formats a table of versions. Only the server numbers versions and knows when they arrived.
-fn format_versions(versions: &[FileVersion], is_fallback: bool) -> String {
+fn format_versions(versions: &[FileVersion], named: NamedPath<'_>, is_fallback: bool) -> String {
     let mut table = Table::new([
         "Version", "Modified", "Arrived", "Size", "Kind", "Until", "By", "Now at",
     ]);
@@ -643,7 +692,7 @@ fn format_versions(versions: &[FileVersion], is_fallback: bool) -> String {
             version
                 .now_at
                 .as_deref()
-                .map(output::path)
+                .map(|path| named.pasteable(path))
                 .unwrap_or_default(),
         ]);
     }
@@ -686,8 +735,8 @@ fn format_deleted(deletions: &[Deletion]) -> String {
     table.to_string()
 }
 
-fn format_restored(path: &Path, response: &RestoredFile) -> String {
-    let path = escape::line(&path.to_string_lossy()).into_owned();
+fn format_restored(named: NamedPath<'_>, response: &RestoredFile) -> String {
+    let path = escape::line(&pasteable(named.argument)).into_owned();
     let RestoredFile {
         restored,
         reverted,
@@ -717,5 +766,10 @@ fn format_restored(path: &Path, response: &RestoredFile) -> String {
              `larder deleted` on each restored folder\n"
         );
     }
-    text + &format_problems("Could not restore", &response.problems, problem_count)
+    text + &format_problems(
+        "Could not restore",
+        named,
+        &response.problems,
+        problem_count,
+    )
 }

@@ -3,6 +3,7 @@
 
 use super::transfers::Selection;
 use crate::context::CliContext;
+use crate::named_path::pasteable;
 use crate::output::count;
 use crate::progress::send_request;
 use crate::target::for_each_drive;
@@ -55,7 +56,10 @@ impl TransferSelection {
             let TransferCommandResponse { files, .. } = decode(&response)?;
 
             let verb = past_tense(command);
-            let location = self.path.as_ref().unwrap_or(&location).display();
+            let location = match &self.path {
+                Some(path) => pasteable(path),
+                None => location.display().to_string(),
+            };
             let line = match (command, &path, files) {
                 (FetchCommand::Cancel, ..) | (_, Some(_), 1..) => {
                     format!("{verb} {}", count(files, "file"))

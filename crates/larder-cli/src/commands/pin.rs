@@ -5,7 +5,7 @@ use crate::commands::push::add_device_problems;
 use crate::commands::rules::send_and_print;
 use crate::context::CliContext;
 use crate::output::Fields;
-use crate::target::{follow_symlinks, remote};
+use crate::target::{follow_symlinks, for_each_drive, remote, split_by_project};
 use crate::{device_process, escape, progress, screen, transfer_text};
 use clap::{ArgGroup, Args};
 use larder_core::Result;
@@ -32,7 +32,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("action").required(true).multiple(true)))]
 pub struct PinArgs {
-    /// File or folder in a mounted project
+    /// File or folder in a mount
     #[arg(group = "action")]
     path: Option<PathBuf>,
     /// Check whether the pinned files of all projects are on this device, and exit with status 1
@@ -55,14 +55,16 @@ impl PinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if let Some(path) = &self.path {
-            let (data, target) = remote(&follow_symlinks(path)?)?;
-            let request = ControlRequest::Pin {
-                path: target.bytes(),
-            };
+            let folders = split_by_project(&follow_symlinks(path)?)?;
+            let request = |path| ControlRequest::Pin { path };
             if !self.wait {
-                return send_and_print(context, Some(data), request);
+                return send_and_print(context, folders, request);
             }
-            progress::send_request(&context.store_in(Some(data))?, request)?;
+            for_each_drive(folders, |folder| {
+                let (source, target) = remote(&folder)?;
+                let store = context.store_in(Some(source))?;
+                progress::send_request(&store, request(target.bytes())).map(drop)
+            })?;
         }
 
         let bar = progress::Bar::default();

@@ -21,7 +21,8 @@ use std::process::ExitCode;
 pub struct PublishArgs {
     /// Local folder to publish
     dir: PathBuf,
-    /// Project and optional folder in which the files appear, such as team/footage
+    /// Project and optional folder in which the files appear, such as team/footage or its path in
+    /// a mount
     #[arg(value_name = "PROJECT[/FOLDER]")]
     to: String,
     /// Server to use, which this machine must be logged in to [default: the only such server]
@@ -71,7 +72,8 @@ impl PublishArgs {
             keep: self.keep_at_server.into(),
             max_delete: self.max_delete,
         });
-        let folder = folders::resolve(context, &login, &self.dir, &self.to, mode)?;
+        let remote = folders::destination(context, &login, &self.to)?;
+        let folder = folders::resolve(context, &login, &self.dir, &remote, mode)?;
         check_no_old_state(context, &folder.local)?;
 
         let projects = login.connection()?.own_projects(None)?;

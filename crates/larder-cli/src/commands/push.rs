@@ -14,6 +14,7 @@ use larder_device::problems::{DeviceProblem, DeviceProblemCode};
 use larder_rest_proto::{DeviceFolder, DeviceTransfer, TransferList};
 use larder_sync::HeldChanges;
 use larder_system::clock::tick;
+use larder_system::shell::shell_quote;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -319,7 +320,7 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     }
     let open_files = being_written
         .iter()
-        .map(|path| format!("{path}: its latest writes are not sent"));
+        .map(|path| shell_quote(path) + ": its latest writes are not sent");
     fields.add_each("Still open", open_files);
     if !being_written.is_empty() {
         fields.add(

@@ -3,16 +3,18 @@
 
 use crate::context::CliContext;
 use crate::escape;
+use crate::named_path::pasteable;
 use crate::output::size;
-use crate::target::{follow_symlinks, mounted, only, remote};
+use crate::target::{follow_symlinks, for_each_drive, mounted, only, remote, split_by_project};
 use clap::{Args, Subcommand};
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result, existing};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::rules::RulesResponse;
 use larder_policy::selective_sync::{Placement, Rule, RulesChange};
 use larder_system::shell::shell_quote;
 use larder_system::time::to_local;
+use serde_json::{Value, json};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -23,7 +25,8 @@ const MAX_RULES_BYTES: u64 = 64 << 10;
 /// Manage the rules for which files a device keeps or hides
 #[derive(Args, Debug)]
 pub struct RulesArgs {
-    /// Path in the mounted project [default: the current directory, or the only mounted project]
+    /// Path in the mounted project [default: all projects for a list; for a change, the current
+    /// directory or the only mounted project]
     #[arg(long = "in", global = true, value_name = "PATH")]
     place: Option<PathBuf>,
     /// Manage the rules of another device, as shown by `larder access list`
@@ -67,21 +70,21 @@ enum RulesCommand {
 /// Stop keeping a pinned file or folder on this device
 #[derive(Args, Debug)]
 pub struct UnpinArgs {
-    /// Pinned file or folder
+    /// Pinned file or folder. Pins below it are removed too
     path: PathBuf,
 }
 
 /// Hide a file or folder on this device; it stays on the server
 #[derive(Args, Debug)]
 pub struct ExcludeArgs {
-    /// File or folder in a mounted project
+    /// File or folder in a mount
     path: PathBuf,
 }
 
 /// Show an excluded file or folder on this device again
 #[derive(Args, Debug)]
 pub struct IncludeArgs {
-    /// Excluded file or folder
+    /// Excluded file or folder. Exclusions below it are removed too
     path: PathBuf,
 }
 
@@ -103,39 +106,34 @@ impl RulesArgs {
             reject_local_path(line)?;
         }
 
-        let data = match (&self.place, &context.options.data) {
-            (Some(path), _) => {
-                let (data, _) = remote(path)?;
-                Some(data)
-            }
-            (None, Some(data)) => Some(data.clone()),
-            (None, None) => default_mount_data()?,
+        let request = |_| ControlRequest::Rules {
+            device: self.device.clone(),
+            change: change.clone(),
         };
-        send_and_print(
-            context,
-            data,
-            ControlRequest::Rules {
-                device: self.device,
-                change,
-            },
-        )
+        let folders = match (&self.place, &context.options.data) {
+            // Each project numbers its own rules, so a change applies to only one.
+            (Some(path), _) if change.is_some() => vec![path.clone()],
+            (Some(path), _) => split_by_project(path)?,
+            (None, Some(_)) => Vec::new(),
+            (None, None) => default_folders(change.is_some())?,
+        };
+        if folders.is_empty() {
+            let response = client::execute(&context.store()?, request(Vec::new()), &|_| {})?;
+            print_rules(context, None, response)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        send_and_print(context, folders, request)
     }
 }
 
 impl UnpinArgs {
-    /// Removes the pin rule and prints the remaining rules.
+    /// Removes the pin rules and prints the remaining rules.
     ///
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&follow_symlinks(&self.path)?)?;
-        send_and_print(
-            context,
-            Some(data),
-            ControlRequest::Unpin {
-                path: target.bytes(),
-            },
-        )
+        let folders = split_by_project(&follow_symlinks(&self.path)?)?;
+        send_and_print(context, folders, |path| ControlRequest::Unpin { path })
     }
 }
 
@@ -145,9 +143,8 @@ impl ExcludeArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&self.path)?;
-        let path = target.bytes();
-        send_and_print(context, Some(data), ControlRequest::Exclude { path })
+        let folders = split_by_project(&self.path)?;
+        send_and_print(context, folders, |path| ControlRequest::Exclude { path })
     }
 }
 
@@ -157,9 +154,8 @@ impl IncludeArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&self.path)?;
-        let path = target.bytes();
-        send_and_print(context, Some(data), ControlRequest::Include { path })
+        let folders = split_by_project(&self.path)?;
+        send_and_print(context, folders, |path| ControlRequest::Include { path })
     }
 }
 
@@ -181,15 +177,35 @@ impl RulesCommand {
     }
 }
 
-/// Sends `request` to the drive in `data`, or to the default one, and prints the rules.
+/// Sends a request for each of `paths`, which are in different projects, and prints the rules.
+/// `request` gets the path within the project.
 pub(super) fn send_and_print(
     context: &CliContext,
-    data: Option<PathBuf>,
-    request: ControlRequest,
+    paths: Vec<PathBuf>,
+    request: impl Fn(Vec<u8>) -> ControlRequest,
 ) -> Result<ExitCode> {
-    let response = client::execute(&context.store_in(data)?, request, &|_| {})?;
+    let has_several = paths.len() > 1;
+    for_each_drive(paths, |path| {
+        let (source, target) = remote(&path)?;
+        let store = context.store_in(Some(source))?;
+        match client::execute(&store, request(target.bytes()), &|_| {}) {
+            Ok(response) if has_several => print_rules(context, Some(&path), response),
+            Err(error) if has_several => Err(error.context(path.display())),
+            response => print_rules(context, None, response?),
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the rules in `response`, below the name of their project's `folder` if one is given.
+fn print_rules(context: &CliContext, folder: Option<&Path>, mut response: Value) -> Result<()> {
     let rules: RulesResponse = client::decode(&response)?;
-    context.print(&format_rules(&rules), &response);
+    let mut text = format_rules(&rules);
+    if let Some(folder) = folder {
+        text = format!("{}:\n{text}\n", pasteable(folder));
+        response["folder"] = json!(folder.to_string_lossy());
+    }
+    context.print(&text, &response);
 
     for rule in &rules.unmatched {
         eprintln!(
@@ -197,7 +213,7 @@ pub(super) fn send_and_print(
             escape::line(rule)
         );
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Rejects a rule whose path names a file on this machine, but means another one in the project.
@@ -235,20 +251,22 @@ fn reject_local_path(line: &str) -> Result<()> {
     Err(Error::invalid(message).with_hint(hint))
 }
 
-/// Returns the data directory of the remote mount that contains the current directory, or else of
-/// the only remote mount. Returns `None` if there is no remote mount, in which case the default
-/// drive is used.
-fn default_mount_data() -> Result<Option<PathBuf>> {
-    if let Ok((data, _)) = remote(Path::new(".")) {
-        return Ok(Some(data));
+/// Returns the folders of all mounted projects. For a change, returns the current directory if it is
+/// in one of them. The list is empty if there is no remote mount.
+///
+/// # Errors
+/// `Invalid` if a change could apply to several projects.
+fn default_folders(is_change: bool) -> Result<Vec<PathBuf>> {
+    let current_dir = PathBuf::from(".");
+    if is_change && remote(&current_dir).is_ok() {
+        return Ok(vec![current_dir]);
     }
-    match mounted().and_then(|projects| only(&projects)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == ErrorKind::Invalid => {
-            Err(error.with_hint("choose one with --in PATH"))
-        }
-        found => found.map(Some),
+
+    let projects = existing(mounted())?.unwrap_or_default();
+    if is_change && !projects.is_empty() {
+        only(&projects).map_err(|error| error.with_hint("choose one with --in PATH"))?;
     }
+    Ok(projects.into_iter().map(|(_, dir)| dir).collect())
 }
 
 /// Joins shell arguments into one rule, quoting arguments that contain whitespace. A single

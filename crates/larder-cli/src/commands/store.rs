@@ -138,7 +138,7 @@ impl StatsArgs {
 fn format_gc(response: &GcResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     fields.add("Freed", size(response.freed_bytes));
-    let versions = count(response.purged_versions as u64, "old version");
+    let versions = count(response.purged_versions as u64, "earlier version");
     fields.add("History", format!("{versions} removed"));
 
     if response.unread_pages > 0 {
@@ -330,7 +330,7 @@ fn warn_about_clock(response: &GcResponse) {
         eprintln!("larder: the clock is {ahead} ahead of the latest time known to this drive");
         eprintln!(
             "hint: if the clock is correct, run `larder admin gc --accept-clock`, which \
-             permanently removes the old versions and deleted files that have expired by that \
+             permanently removes the earlier versions and deleted files that have expired by that \
              clock"
         );
     }

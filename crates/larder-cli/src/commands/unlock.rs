@@ -1,7 +1,8 @@
 //! `larder admin unlock`: releases all users' WebDAV locks on a path.
 
 use crate::context::CliContext;
-use crate::output::{self, Table};
+use crate::named_path::NamedPath;
+use crate::output::Table;
 use crate::progress;
 use clap::Args;
 use larder_core::percent::encoded;
@@ -31,24 +32,24 @@ impl UnlockArgs {
             return Err(Error::invalid(message));
         }
         let project = encoded(store.project.as_deref().unwrap_or(HOME));
-        let path = format!(
-            "/api/projects/{project}/locks?path={}",
-            encoded(&DrivePath::parse(path)?.to_text())
-        );
+        let named = NamedPath {
+            argument: &self.path,
+            path: &DrivePath::parse(path)?.to_text(),
+        };
         let call = RestCall {
             method: "DELETE".to_owned(),
-            path,
+            path: format!("/api/projects/{project}/locks?path={}", encoded(named.path)),
             body: None,
         };
         let response = progress::send_request(&store, ControlRequest::RestOnDrive { call })?;
         context.show(&response["locks"], |locks: Vec<ReleasedLock>| {
-            format_released(&locks)
+            format_released(&locks, named)
         })?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn format_released(locks: &[ReleasedLock]) -> String {
+fn format_released(locks: &[ReleasedLock], named: NamedPath<'_>) -> String {
     if locks.is_empty() {
         return "No locks\n".to_owned();
     }
@@ -59,7 +60,7 @@ fn format_released(locks: &[ReleasedLock]) -> String {
         path,
     } in locks
     {
-        table.add([user.clone(), to_local(expires), output::path(path)]);
+        table.add([user.clone(), to_local(expires), named.pasteable(path)]);
     }
     table.to_string()
 }

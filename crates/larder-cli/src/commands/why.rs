@@ -2,12 +2,14 @@
 //! Handled by `control::residency`.
 
 use crate::context::CliContext;
+use crate::named_path::pasteable;
 use crate::output::{Fields, count, size};
+use crate::{progress, target};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::residency::WhyResponse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Explain which rule applies to a file, and what pinning would transfer
@@ -20,18 +22,22 @@ pub struct WhyArgs {
 impl WhyArgs {
     /// Prints the rule and the sizes.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (store, path) = context.resolve(&self.path)?;
-        context.request_and_show(
-            &store,
-            ControlRequest::Why { path },
-            |response: WhyResponse| format_why(&response),
-        )
+        let mut separator = "";
+        target::for_each_drive(target::split_by_project(&self.path)?, |argument| {
+            let (store, path) = context.resolve(&argument)?;
+            let response = progress::send_request(&store, ControlRequest::Why { path })?;
+            context.show(&response, |why: WhyResponse| {
+                separator.to_owned() + &format_why(&argument, &why)
+            })?;
+            separator = "\n";
+            Ok(())
+        })?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 
-fn format_why(response: &WhyResponse) -> String {
+fn format_why(argument: &Path, response: &WhyResponse) -> String {
     let WhyResponse {
-        path,
         placement,
         rule,
         rule_number,
@@ -44,7 +50,7 @@ fn format_why(response: &WhyResponse) -> String {
     } = response;
 
     let mut fields = Fields::default();
-    fields.add("Path", path);
+    fields.add("Path", pasteable(argument));
     fields.add("State", placement);
     match (rule, rule_number) {
         (Some(rule), Some(number)) => {

@@ -37,7 +37,7 @@ pub struct GlobalOptions {
         value_name = "FILE"
     )]
     pub encryption_key: Option<PathBuf>,
-    /// Number of days to keep old versions and deleted files [default: 30]
+    /// Number of days to keep earlier versions and deleted files [default: 30]
     #[arg(long, global = true, env = "LARDER_HISTORY_DAYS", value_name = "DAYS")]
     pub history_days: Option<u32>,
     /// Number of days to keep audit log events [default: 365]

@@ -233,10 +233,10 @@ impl RequestHandler {
             ControlRequest::Rules { device, change } => {
                 encode(list_or_change_rules(&project()?, device.as_deref(), change))
             }
-            ControlRequest::Pin { path } => encode(pin(&project()?, path)),
+            ControlRequest::Pin { path } => encode(pin(&project()?, &DrivePath::parse(path)?)),
             ControlRequest::CheckPins { refresh } => encode(self.check_pins(refresh)),
             ControlRequest::Unpin { path } => {
-                encode(change_pin(&project()?, path, RulesChange::Remove))
+                encode(rules::unpin(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::Exclude { path } => {
                 encode(rules::exclude(&project()?, &DrivePath::parse(path)?))
@@ -519,10 +519,12 @@ fn check_fit(project: &OpenProject<'_>, path: &DrivePath, purpose: Purpose) -> R
 }
 
 /// Pins a file or folder, and reports how many bytes still need to be fetched.
-fn pin(project: &OpenProject<'_>, path: Vec<u8>) -> Result<RulesResponse> {
-    check_fit(project, &DrivePath::parse(path.clone())?, Purpose::Pin)?;
-    let rules = change_pin(project, path.clone(), RulesChange::Add)?;
-    let node = project.drive.resolve(&DrivePath::parse(path)?)?.id;
+fn pin(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesResponse> {
+    check_fit(project, path, Purpose::Pin)?;
+    let node = project.drive.resolve(path)?.id;
+    let rule = Rule::for_path(path, Placement::Pinned)?;
+    let rules = RulesEditor::open(project, None)?.change(&RulesChange::Add(rule.to_string()))?;
+
     // Ignore errors, for example if there are too many files to count. The rule has taken
     // effect regardless.
     let missing = project
@@ -533,20 +535,6 @@ fn pin(project: &OpenProject<'_>, path: Vec<u8>) -> Result<RulesResponse> {
         missing_bytes: missing.map(|missing| missing.missing_bytes),
         ..rules
     })
-}
-
-fn change_pin(
-    project: &OpenProject<'_>,
-    path: Vec<u8>,
-    change: fn(String) -> RulesChange,
-) -> Result<RulesResponse> {
-    let path = DrivePath::parse(path)?;
-    // Fail if the path does not exist.
-    project.drive.resolve(&path)?;
-    let editor = RulesEditor::open(project, None)?;
-    editor.change(&change(
-        Rule::for_path(&path, Placement::Pinned)?.to_string(),
-    ))
 }
 
 /// Returns the error for a request that needs a running server or mount.

@@ -170,7 +170,7 @@ pub enum ControlRequest {
         /// Whether to ask the server for changes first, and to retry what has failed.
         refresh: bool,
     },
-    /// Remove the `pin` rule of a path.
+    /// Remove the `pin` rules of a path and of the paths below it.
     Unpin {
         /// The file or folder to unpin.
         path: Vec<u8>,

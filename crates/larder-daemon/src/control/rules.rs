@@ -12,6 +12,7 @@ use larder_policy::selective_sync::{Placement, Rule, Rules, RulesChange};
 use larder_services::Caller;
 use larder_services::{Services, Token};
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 
 /// Maximum number of attempts to update rules that are being modified concurrently.
 const MAX_ATTEMPTS: usize = 8;
@@ -176,6 +177,24 @@ impl<'a> RulesEditor<'a> {
         self.try_change(change)
     }
 
+    /// Removes the rules that give `placement` to `path` or to a path below it. Patterns stay.
+    fn remove_below(&self, path: &DrivePath, placement: Placement) -> Result<RulesResponse> {
+        let mut response = self.current()?;
+        let mut removed = HashSet::new();
+        for rule in Rules::parse_stored(&response.text)?.rules() {
+            if !applies_below(rule, path, placement) {
+                continue;
+            }
+
+            // Removing a rule also removes its duplicates.
+            let is_new = removed.insert(rule.to_string());
+            if is_new {
+                response = self.change(&RulesChange::Remove(rule.to_string()))?;
+            }
+        }
+        Ok(response)
+    }
+
     fn try_change(&self, change: &RulesChange) -> Result<RulesResponse> {
         let record = self.read()?;
         let text = match self.own_placements() {
@@ -213,8 +232,8 @@ pub fn exclude(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesRespo
     Ok(response)
 }
 
-/// Shows an excluded file or folder on this device again. Removes the rules that exclude exactly
-/// this path, and overrides any broader rule that still hides it.
+/// Shows an excluded file or folder on this device again. Removes the rules that exclude this path
+/// or a path below it, and overrides any broader rule that still hides it.
 ///
 /// # Errors
 /// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
@@ -223,18 +242,44 @@ pub fn include(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesRespo
     let on_demand = Rule::for_path(path, Placement::OnDemand)?;
     let editor = RulesEditor::open(project, None)?;
 
-    let mut response = editor.current()?;
-    for rule in Rules::parse_stored(&response.text)?.rules() {
-        if rule.placement == Placement::Excluded && rule.path() == on_demand.path() {
-            response = editor.change(&RulesChange::Remove(rule.to_string()))?;
-        }
-    }
-
+    let response = editor.remove_below(path, Placement::Excluded)?;
     let decision = Rules::parse_stored(&response.text)?.placement(path, node.kind);
     if decision.placement == Placement::Excluded {
-        response = editor.change(&RulesChange::Add(on_demand.to_string()))?;
+        return editor.change(&RulesChange::Add(on_demand.to_string()));
     }
     Ok(response)
+}
+
+/// Removes the rules that pin `path` or a path below it.
+///
+/// # Errors
+/// `NotFound` if the path does not exist, or if a pattern or a folder above it would keep it pinned.
+/// Errors from [`RulesEditor::change`].
+pub fn unpin(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesResponse> {
+    let node = project.drive.resolve(path)?;
+    let editor = RulesEditor::open(project, None)?;
+
+    let mut remaining = Rules::parse_stored(&editor.current()?.text)?
+        .rules()
+        .to_vec();
+    remaining.retain(|rule| !applies_below(rule, path, Placement::Pinned));
+    let remaining = Rules::new(remaining)?;
+    let decision = remaining.placement(path, node.kind);
+    if let (Placement::Pinned, Some(index)) = (decision.placement, decision.rule) {
+        let message = format!(
+            "{path} is pinned by the rule `{}`",
+            remaining.rules()[index]
+        );
+        let hint = "unpin the folder that this rule names, or run `larder rules remove`";
+        return Err(Error::not_found(message).with_hint(hint));
+    }
+
+    editor.remove_below(path, Placement::Pinned)
+}
+
+/// Returns true if `rule` gives `placement` to `path` or to a path below it, and is not a pattern.
+fn applies_below(rule: &Rule, path: &DrivePath, placement: Placement) -> bool {
+    rule.placement == placement && rule.path().is_some_and(|other| path.contains(&other))
 }
 
 /// Returns the `rules` whose path is known not to exist in the mirrored project. Returns none on a

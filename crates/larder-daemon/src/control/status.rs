@@ -27,6 +27,7 @@ use larder_sync::evictor::DiskUsage;
 use larder_sync::{HeldChanges, PublishStatus, UploadState};
 use larder_system::clock::tick;
 use larder_system::json_path;
+use larder_system::shell::shell_quote;
 use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,7 +52,7 @@ pub struct StatusResponse {
     pub running: bool,
     /// The PID of that process.
     pub pid: Option<u32>,
-    /// The server's URL, if the process is listening.
+    /// The WebDAV URL of the project `home`, if the process is listening.
     pub url: Option<String>,
     /// The URL at which commands on this machine reach the server, if the process is listening.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -296,8 +297,9 @@ pub struct StoredPath {
     /// The names of the devices that host the content.
     #[serde(default)]
     pub held_by: Vec<String>,
-    /// Number of versions, including the current one.
-    pub versions: u64,
+    /// Number of versions, including the current one. `None` on a device, whose own history lacks
+    /// the versions that others have saved.
+    pub versions: Option<u64>,
     /// The locks that cover the path.
     pub locks: Vec<LockResponse>,
     /// The fetches at or under the path.
@@ -375,6 +377,11 @@ fn kind(kind: NodeKind) -> &'static str {
 }
 
 impl StatusResponse {
+    /// Returns the URL of the web app without a trailing slash, if the process is listening.
+    pub fn app_url(&self) -> Option<&str> {
+        self.url.as_ref()?.strip_suffix("/dav/home/")
+    }
+
     /// Adds the usage, unsent changes and transfers of a project.
     fn add_project(&mut self, covered: &CoveredProject<'_>) -> Result<()> {
         let drive = &covered.project.drive;
@@ -382,7 +389,8 @@ impl StatusResponse {
             let usage = drive.quota().usage_for(Audience::Payer)?;
             self.used_bytes += usage.used_bytes;
             self.available_bytes = self.available_bytes.max(usage.available_bytes);
-            self.nodes += usage.nodes;
+            // All projects together count as one root.
+            self.nodes = self.nodes.max(1) + usage.nodes.saturating_sub(1);
             self.with_deleted |= drive.quota().counts_deleted();
         }
 
@@ -517,12 +525,18 @@ impl RequestHandler {
         Some(describe_space(self.opened().space()?, name))
     }
 
-    /// Returns the projects that a request covers. On a device, that is all of them by default.
+    /// Returns the projects that a request covers. By default, those are all projects of a device,
+    /// or of a server's owner.
     fn covered(&self, selected: Option<&str>) -> Result<Vec<CoveredProject<'_>>> {
         let opened = self.opened();
-        let (Some(device), None) = (opened.device(), selected) else {
-            let project = opened.project(selected)?;
-            return Ok(vec![CoveredProject::alone(project)]);
+        if selected.is_some() {
+            return Ok(vec![self.cover(opened.project(selected)?, false)]);
+        }
+        let Some(device) = opened.device() else {
+            let projects = self.owner_projects()?;
+            let has_several = projects.len() > 1;
+            let cover = |project| self.cover(project, has_several);
+            return Ok(projects.into_iter().map(cover).collect());
         };
 
         let has_several = device.known().only().is_none();
@@ -530,16 +544,39 @@ impl RequestHandler {
         for DeviceProject { known, session } in device.projects() {
             let Ok(session) = session else { continue };
             covered.push(CoveredProject {
-                project: OpenProject::mirror(opened, session),
-                prefix: if has_several {
-                    format!("/{}", known.name)
-                } else {
-                    String::new()
-                },
                 is_shown: known.is_shown(),
+                ..self.cover(OpenProject::mirror(opened, session), has_several)
             });
         }
         Ok(covered)
+    }
+
+    /// Returns the projects of a server's owner, or only `home` if they cannot be listed.
+    fn owner_projects(&self) -> Result<Vec<OpenProject<'_>>> {
+        let opened = self.opened();
+        // A server that is starting has yet to open the services with its own settings.
+        if self.daemon().is_none() || opened.open_services().is_some() {
+            // Damaged accounts must not hide the rest of the status.
+            match opened.shown_projects() {
+                Ok(projects) if !projects.is_empty() => return Ok(projects),
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%error, "cannot list the projects"),
+            }
+        }
+        Ok(vec![opened.project(None)?])
+    }
+
+    fn cover<'a>(&self, project: OpenProject<'a>, has_several: bool) -> CoveredProject<'a> {
+        CoveredProject {
+            prefix: if has_several {
+                format!("/{}", project.name)
+            } else {
+                String::new()
+            },
+            mount_point: self.mount_point(&project),
+            is_shown: true,
+            project,
+        }
     }
 
     fn device_problems(&self, selected: Option<&str>) -> Vec<DeviceProblem> {
@@ -602,11 +639,8 @@ impl RequestHandler {
             failures.extend(pushed.err());
 
             if let Some(held) = &mut held {
-                let mount_point = self.mount_point(&covered.project);
-                let root =
-                    mount_point.map_or(covered.prefix.clone(), |dir| dir.display().to_string());
                 for path in &mut held.paths {
-                    path.insert_str(0, &root);
+                    path.insert_str(0, &covered.root());
                 }
             }
             let not_stored = covered.not_stored();
@@ -684,28 +718,30 @@ struct CoveredProject<'a> {
     project: OpenProject<'a>,
     /// What goes in front of the project's paths: `/NAME` if the response covers several projects.
     prefix: String,
+    /// The local path of the project's root, if the project is mounted.
+    mount_point: Option<PathBuf>,
     /// False for a project that is gone and has lost its folder, and for a view of the past.
     is_shown: bool,
 }
 
-impl<'a> CoveredProject<'a> {
-    fn alone(project: OpenProject<'a>) -> Self {
-        Self {
-            project,
-            prefix: String::new(),
-            is_shown: true,
+impl CoveredProject<'_> {
+    /// Returns what goes in front of a path that the user may want to open.
+    fn root(&self) -> String {
+        match &self.mount_point {
+            Some(dir) => dir.display().to_string(),
+            None => self.prefix.clone(),
         }
     }
 
     fn path_of(&self, id: NodeId) -> Option<String> {
         let path = self.project.drive.path_of(id).ok()?;
-        Some(format!("{}{path}", self.prefix))
+        Some(format!("{}{path}", self.root()))
     }
 
     /// Returns the files that could not be stored, with reasons.
     fn not_stored(&self) -> Vec<String> {
         let line = |(id, reason): (NodeId, String)| match self.path_of(id) {
-            Some(path) => format!("{path}: {reason}"),
+            Some(path) => format!("{}: {reason}", shell_quote(&path)),
             None => reason,
         };
         let unsaved = self.project.drive.unsaved().list();
@@ -887,11 +923,13 @@ impl RequestHandler {
         };
 
         let held_by = drive.host_names(&node)?;
-        let versions = if path.is_root() {
-            1
+        let versions = if project.remote_session().is_some() {
+            None
+        } else if path.is_root() {
+            Some(1)
         } else {
             let versions = drive.history().versions(path)?;
-            versions.last().map_or(0, |last| last.number)
+            Some(versions.last().map_or(0, |last| last.number))
         };
 
         let transfers = match project.remote_session() {

@@ -318,6 +318,14 @@ impl OpenDrive {
         self.services.lock().clone()
     }
 
+    /// Returns the drives of a server's projects that are open, starting with `home`.
+    pub(crate) fn open_drives(&self) -> Vec<Arc<Drive>> {
+        match self.open_services() {
+            Some(services) => services.drives().open_drives(),
+            None => vec![self.drive.clone()],
+        }
+    }
+
     /// Stores the current time and the last uses of tokens and sessions. A server defers these
     /// writes so that an idle disk can sleep. Failures are only logged.
     pub fn store_deferred_records(&self) {

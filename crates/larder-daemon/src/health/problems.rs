@@ -234,7 +234,11 @@ impl Checks<'_> {
     }
 
     fn not_stored(&self) -> Option<Finding> {
-        let files = self.opened.drive.unsaved().list().len();
+        let drives = self.opened.open_drives();
+        let files: usize = drives
+            .iter()
+            .map(|drive| drive.unsaved().list().len())
+            .sum();
         if files == 0 {
             return None;
         }
@@ -396,7 +400,7 @@ fn largest_cause(space: &SpaceReport, level: FillLevel) -> (u64, &'static str) {
     let spared_bytes = used.deleted_bytes.saturating_sub(used.purgeable_bytes);
     let causes = [
         (used.current_bytes, "current files"),
-        (used.version_bytes, "old versions"),
+        (used.version_bytes, "earlier versions"),
         (used.purgeable_bytes, "deleted files"),
         (spared_bytes, "replaced files and deleted projects"),
         (used.upload_bytes, "unfinished uploads"),
@@ -430,7 +434,7 @@ fn purge_step(space: &SpaceReport, available_bytes: u64) -> Option<&'static str>
         None
     } else if history_bytes > used.purgeable_bytes {
         Some(
-            "Old versions take much of the space, and `larder status` lists the files with the \
+            "Earlier versions take much of the space, and `larder status` lists the files with the \
              most. Give the drive more space, or run `larder versions --purge PROJECT/PATH`, \
              which permanently removes all earlier versions of that file.",
         )

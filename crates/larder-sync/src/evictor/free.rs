@@ -431,8 +431,7 @@ fn pinned_error(device_rules: &DeviceRules, path: &DrivePath, decision: Decision
     let rule = decision.rule.map_or_else(String::new, |rule| {
         device_rules.rules.rules()[rule].to_string()
     });
-    Error::denied(format!(
-        "{path} is pinned by the rule {rule:?}: `larder unpin` removes it, \
-         `larder rules` lists all"
-    ))
+    Error::denied(format!("{path} is pinned by the rule `{rule}`")).with_hint(
+        "run `larder unpin` on the file or folder that you pinned, or `larder rules remove`",
+    )
 }

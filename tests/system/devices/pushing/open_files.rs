@@ -67,7 +67,11 @@ fn a_recording_survives_a_crash() {
     device.mount(&world);
     device.push();
     assert!(world.get("film") == film);
-    assert_eq!(device.env.json(&["status"], 60)["interrupted"][0], "/film");
+    let interrupted = device.env.json(&["status"], 60)["interrupted"].clone();
+    assert_eq!(
+        interrupted,
+        serde_json::json!([device.env.mount_point().join("film")])
+    );
     world.shut_down(vec![device]);
 }
 

@@ -74,14 +74,14 @@ impl StatusArgs {
             let is_served = |store: &&StoreSettings| client::is_running(store).unwrap_or(true);
             let running: Vec<StoreSettings> = stores.iter().filter(is_served).cloned().collect();
             let watched = if running.is_empty() { stores } else { running };
-            watch(context, &watched, &request)?;
+            watch(context, &watched, &request, self.path.as_deref())?;
             return Ok(ExitCode::SUCCESS);
         }
 
         let mut is_healthy = true;
         let mut separator = "";
         target::for_each_drive(stores, |store| {
-            let status = FormattedStatus::request(context, &store, &request)?;
+            let status = FormattedStatus::request(context, &store, &request, self.path.as_deref())?;
             is_healthy &= status.is_healthy;
             output::print(separator);
             output::print(&status.text);
@@ -144,6 +144,7 @@ impl FormattedStatus {
         context: &CliContext,
         store: &StoreSettings,
         request: &ControlRequest,
+        argument: Option<&Path>,
     ) -> Result<Self> {
         check_service(store)?;
         let dead = if client::is_running(store)? {
@@ -167,7 +168,7 @@ impl FormattedStatus {
             } else {
                 MAX_ROWS
             };
-            let format_status = formatter(context, request, &response)?;
+            let format_status = formatter(context, request, argument, &response)?;
             [
                 format_status(max_rows),
                 format_dead_mounts(&dead),
@@ -215,12 +216,7 @@ fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
 /// Prints what has caused fetches at or below `path`, newest first.
 fn print_causes(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let folders = context.resolve_all_on_device(path)?;
-    // With several projects, each path starts with the local path of its project.
-    let roots = if folders.len() > 1 {
-        target::mounted()?
-    } else {
-        Vec::new()
-    };
+    let roots = target::mounted_projects()?;
 
     let mut causes = Vec::new();
     for (store, path) in folders {
@@ -300,19 +296,21 @@ fn format_unwritable_mounts(data: &Path) -> Result<String> {
         .collect())
 }
 
-/// Decodes the response to `request`. The returned closure formats it, given the maximum number of
-/// transfers to list.
+/// Decodes the response to `request`, which is about the path `argument`. The returned closure
+/// formats it, given the maximum number of transfers to list.
 fn formatter(
     context: &CliContext,
     request: &ControlRequest,
+    argument: Option<&Path>,
     response: &Value,
 ) -> Result<Box<dyn Fn(usize) -> String>> {
     let verbose = context.options.verbose;
     let detail = move |max_rows| Detail { verbose, max_rows };
-    if let ControlRequest::Status { path: Some(_), .. } = request {
+    if let (ControlRequest::Status { path: Some(_), .. }, Some(argument)) = (request, argument) {
         let status: PathStatus = client::decode(response)?;
+        let argument = argument.to_owned();
         return Ok(Box::new(move |max| {
-            escape::lines(&text::path(&status, detail(max))).into_owned()
+            escape::lines(&text::path(&argument, &status, detail(max))).into_owned()
         }));
     }
     let mut status: StatusResponse = client::decode(response)?;
@@ -329,7 +327,12 @@ fn formatter(
 
 /// Prints the responses to `request` every second until the output is closed. In JSON, several
 /// drives form one array.
-fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlRequest) -> Result<()> {
+fn watch(
+    context: &CliContext,
+    stores: &[StoreSettings],
+    request: &ControlRequest,
+    argument: Option<&Path>,
+) -> Result<()> {
     let poll = || match stores {
         [only] => send_to_server(only, request),
         several => several
@@ -345,7 +348,7 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
         };
         let formatters: Vec<_> = responses
             .iter()
-            .map(|response| formatter(context, request, response))
+            .map(|response| formatter(context, request, argument, response))
             .collect::<Result<_>>()?;
         let text = |max_rows| {
             let drives: Vec<String> = formatters.iter().map(|format| format(max_rows)).collect();

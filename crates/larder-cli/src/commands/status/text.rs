@@ -4,6 +4,7 @@
 use crate::backup;
 use crate::commands::limit::{add_server_limits, mode, summary};
 use crate::commands::push::{add_changes, add_device_problems, add_folders, scheduled_exception};
+use crate::named_path::{NamedPath, pasteable};
 use crate::output::{self, Fields, Table, count, files, prefixed, size};
 use crate::transfer_text;
 use larder_client::PeersStatus;
@@ -17,7 +18,9 @@ use larder_rest_api::ServerProblem;
 use larder_rest_proto::{LargeHistory, PinState, SpaceUsage, TransferList};
 use larder_sync::PublishStatus;
 use larder_sync::evictor::DiskUsage;
+use larder_system::shell::shell_quote;
 use larder_system::time::to_local;
+use std::path::Path;
 
 /// The amount of detail that is shown.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +38,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         Some(pid) => fields.add("Process", pid),
         None => fields.add("Process", "none (the drive is not being served or mounted)"),
     }
+    fields.add_each("Browser", status.app_url().map(|url| format!("{url}/")));
     fields.add_each("WebDAV", &status.url);
     fields.add_each("Certificate", &status.fingerprint);
     fields.add_each(
@@ -114,7 +118,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     let interrupted = status
         .interrupted
         .iter()
-        .map(|path| format!("{path}: was open during a crash; check that it is complete"));
+        .map(|path| shell_quote(path) + ": was open during a crash; check that it is complete");
     fields.add_each("Interrupted", interrupted);
 
     if let Some(published) = &status.published {
@@ -173,7 +177,7 @@ fn format_disk_usage(usage: &DiskUsage) -> String {
 /// Adds a server's problems, each with its next step.
 fn add_problems(fields: &mut Fields, problems: &[ServerProblem]) {
     if problems.is_empty() {
-        fields.add("Health", "all is well");
+        fields.add("Health", "no problems");
     }
     for problem in problems {
         let since = to_local(&problem.since);
@@ -190,9 +194,9 @@ fn add_problems(fields: &mut Fields, problems: &[ServerProblem]) {
 fn add_space(fields: &mut Fields, space: &SpaceUsage) {
     let parts = [
         (space.current_bytes, "current files"),
-        (space.version_bytes, "old versions"),
+        (space.version_bytes, "earlier versions"),
         (space.deleted_bytes, "deleted files"),
-        (space.garbage_bytes, "garbage"),
+        (space.garbage_bytes, "not yet cleaned up"),
         (space.other_bytes, "index, thumbnails and reserve"),
     ];
     let total = size(parts.iter().map(|(bytes, _)| bytes).sum());
@@ -219,12 +223,12 @@ fn add_space(fields: &mut Fields, space: &SpaceUsage) {
 }
 
 fn format_history(history: &LargeHistory) -> String {
+    let path = history.project.clone() + &output::path(&history.path);
     format!(
-        "{:>10}  {}{}, {}",
+        "{:>10}  {}, {}",
         size(history.bytes),
-        history.project,
-        output::path(&history.path),
-        count(history.versions, "old version")
+        shell_quote(&path),
+        count(history.versions, "earlier version")
     )
 }
 
@@ -287,17 +291,13 @@ fn format_publication(published: &PublishStatus, is_sent: bool) -> String {
     }
 }
 
-/// Formats the status of a file or folder.
-pub fn path(status: &PathStatus, detail: Detail) -> String {
+/// Formats the status of the file or folder that the user has named as `argument`.
+pub fn path(argument: &Path, status: &PathStatus, detail: Detail) -> String {
     let mut fields = Fields::default();
+    fields.add("Path", pasteable(argument));
     let stored = match status {
         PathStatus::Stored(stored) => stored,
-        PathStatus::Unsaved {
-            path,
-            state,
-            reason,
-        } => {
-            fields.add("Path", path);
+        PathStatus::Unsaved { state, reason, .. } => {
             fields.add("State", format!("{state}: {reason}"));
             return fields.to_string();
         }
@@ -314,7 +314,6 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
         transfers,
     } = &**stored;
 
-    fields.add("Path", path);
     // A folder's state says nothing about the files in it.
     if node.kind != "folder" {
         match here.as_ref().map(|availability| availability.local_percent) {
@@ -329,7 +328,7 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
         fields.add("Size", size(node.size_bytes));
     }
     fields.add("Modified", to_local(&node.modified));
-    fields.add("Versions", versions);
+    fields.add_each("Versions", versions);
     for LockResponse {
         user,
         shared,
@@ -360,8 +359,11 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     }
 
     let all_fetches = fetches.iter().flat_map(|fetches| &fetches.fetches);
-    let failures =
-        all_fetches.filter_map(|file| Some(format!("{}: {}", file.path, file.reason.as_ref()?)));
+    let named = NamedPath { argument, path };
+    let failures = all_fetches.filter_map(|file| {
+        let reason = file.reason.as_ref()?;
+        Some(format!("{}: {reason}", named.pasteable(&file.path)))
+    });
     fields.add_each("Failed", failures.take(detail.max_rows));
     with_transfers(fields, fetches.as_ref(), transfers.as_ref(), detail)
 }
@@ -383,7 +385,7 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
             size(cause.bytes),
             cause.reason.clone(),
             program,
-            cause.path.clone(),
+            shell_quote(&cause.path),
         ]);
     }
     table.to_string()
@@ -560,6 +562,7 @@ mod tests {
         };
         expect_test::expect![[r#"
             Process  4321
+            Browser  http://127.0.0.1:4918/
             WebDAV   http://127.0.0.1:4918/dav/home/
             Mounted  /home/anna/Larder
             Data     /home/anna/.local/share/larder
@@ -568,13 +571,13 @@ mod tests {
             Free     200.0 GiB
             Stored   3.0 GiB in all projects, as of then
                         2.0 GiB  current files
-                      900.0 MiB  old versions
+                      900.0 MiB  earlier versions
                        60.0 MiB  deleted files
-                            0 B  garbage
+                            0 B  not yet cleaned up
                        64.0 MiB  index, thumbnails and reserve
-            History   800.0 MiB  home/vm.img, 9 old versions
+            History   800.0 MiB  home/vm.img, 9 earlier versions
             Backup   up to date
-            Health   all is well
+            Health   no problems
         "#]]
         .assert_eq(&drive(&status, SHORT));
     }

@@ -35,7 +35,8 @@ pub struct SyncArgs {
     /// Local folder to sync
     #[arg(value_name = "LOCALDIR")]
     dir: PathBuf,
-    /// Project and folder to sync with, such as home/docs. The first run creates the folder
+    /// Project and folder to sync with, such as home/docs or its path in a mount. The first run
+    /// creates the folder
     #[arg(value_name = "PROJECT/PATH")]
     remote: String,
     /// Server to use, which this machine must be logged in to [default: the only such server]
@@ -100,7 +101,8 @@ impl SyncArgs {
             with_xattrs: self.xattrs,
             ..folders::sync_options(context)?
         });
-        let mut folder = folders::resolve(context, &login, &self.dir, &self.remote, mode)?;
+        let remote = folders::destination(context, &login, &self.remote)?;
+        let mut folder = folders::resolve(context, &login, &self.dir, &remote, mode)?;
         if self.keep {
             folders::add(context, &login, &folder)?;
             folders::print_added(context, &folder);
