@@ -32,7 +32,7 @@ test("renaming, moving and deleting a file can each be undone @gate", async ({ o
   await expect(page.getByText("Undone")).toBeVisible();
   await expect(row(page, "a.txt")).toBeVisible();
 
-  await page.getByRole("button", { name: "Add" }).click();
+  await page.getByRole("button", { name: "Add", exact: true }).click();
   await page.getByRole("menuitem", { name: "New folder" }).click();
   await page.getByRole("dialog").getByLabel("Name").fill("Old");
   await page.keyboard.press("Enter");
@@ -186,7 +186,7 @@ test("a viewer is offered no commands that the server would reject @gate", async
   await expect.poll(commands).toEqual(["Open", "Download", "Details and versions", "Add star"]);
   await page.getByRole("menuitem", { name: "Add star" }).click();
   await expect(row(page, "read.txt").getByRole("img", { name: "Starred" })).toBeVisible();
-  await expect(page.getByRole("button", { name: "Add" })).toHaveCount(0);
+  await expect(page.getByRole("button", { name: "Add", exact: true })).toHaveCount(0);
 });
 
 test("names are shown literally, and never executed", async ({ server, openFolder }) => {

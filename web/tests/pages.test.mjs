@@ -86,7 +86,7 @@ test("no page offers a viewer a way to make changes", async ({ server, open }) =
     (one) => one.method() !== "GET" && !one.url().endsWith("/lookup") && sent.push(one.url()),
   );
   page.on("filechooser", () => sent.push("files"));
-  const changes = /^(Add(?! star)|Share|Rename|Move|Copy to|Delete|Restore|Undo|New folder)/;
+  const changes = /^(Add(?! star| a project)|Share|Rename|Move|Copy to|Delete|Restore|Undo|New folder)/;
   const offered = page
     .getByRole("button", { name: changes })
     .or(page.getByRole("menuitem", { name: changes }));

@@ -231,7 +231,7 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     for name in ["kept", "kept/big"] {
         let rejected = free(name);
         assert!(
-            rejected.code() == 1 && rejected.stderr.contains("rule \"pin /kept\""),
+            rejected.code() == 1 && rejected.stderr.contains("rule `pin /kept`"),
             "{rejected}"
         );
     }

@@ -64,6 +64,7 @@ fn printed_paths_can_be_pasted() {
         &[("Destination", NOTES_URL)],
         b"",
     );
+    anna.ok("MKCOL", "/dav/photos/My%20Trips", &[], b"");
     let link = json!({ "path": "My Notes" }).to_string();
     anna.ok(
         "POST",
@@ -84,11 +85,15 @@ fn printed_paths_can_be_pasted() {
         &["share", "list", &dir],
         &["undo", &dir, "--since", "1h", "--dry-run"],
         &["restore", &notes, "--version", "1"],
-        &["pause", &notes],
     ] {
         let output = team.run_in("home", arguments).ok();
         assert!(output.stdout.contains(&format!("'{notes}'")), "{output}");
     }
+
+    // A pause names its path only if nothing is being transferred there.
+    let trips = team.argument("photos/My Trips");
+    let paused = team.run_in("home", &["pause", &trips]).ok();
+    assert!(paused.stdout.contains(&format!("'{trips}'")), "{paused}");
     mounted.stop();
     team.shut_down();
 }
