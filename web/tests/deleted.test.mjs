@@ -130,7 +130,7 @@ test("the changes of one device can be previewed and undone by keyboard, and the
   const page = await openDeleted(anna, { size: "phone", scheme: "dark" });
   const button = (name) => page.getByRole("button", { name, exact: true });
   await button("Undo changes").press("Enter");
-  await page.getByLabel("Person").selectOption("gus");
+  await page.getByRole("combobox", { name: "User" }).selectOption("gus");
   await page.getByLabel("Device").selectOption("laptop");
   await button("Preview").press("Enter");
   await expect(page.getByText("This undoes 2 changes (1 overwritten, 1 new)")).toBeVisible();
@@ -277,7 +277,7 @@ test("undoing a person's changes skips the files that they moved in or out", asy
     ["Rowing club", "It was moved here from another project"],
   ]) {
     await page.getByRole("dialog").getByLabel("Project").selectOption({ label: project });
-    await page.getByLabel("Person").selectOption("ben");
+    await page.getByRole("combobox", { name: "User" }).selectOption("ben");
     await page.getByRole("button", { name: "Preview" }).click();
     await expect(page.getByRole("list", { name: "1 item skipped" })).toContainText(reason);
     await page.getByRole("button", { name: "Back", exact: true }).click();

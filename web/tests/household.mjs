@@ -154,7 +154,7 @@ export const pages = {
     },
     shows: (page) => text(page, "become its own project"),
   },
-  project: { at: "/projects/home", shows: (page) => button(page, "ben: Can edit") },
+  project: { at: "/projects/home", shows: (page) => button(page, "ben: Editor") },
   send: {
     at: folder,
     act: async (page) => {
@@ -195,7 +195,7 @@ export const pages = {
   undo: {
     at: "/deleted",
     act: (page) => button(page, "Undo changes").click(),
-    shows: (page) => page.getByLabel("Person"),
+    shows: (page) => page.getByRole("combobox", { name: "User" }),
   },
   devices: { at: "/devices", shows: (page) => page.getByRole("link", { name: "Anna's laptop" }) },
   device: {

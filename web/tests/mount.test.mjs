@@ -74,7 +74,7 @@ test("a device pins, fetches and excludes folders as set on the page", async ({ 
   await expect.poll(() => readdir(laptop.path("Trip")), "the choice below it stays").toEqual(["map.bin"]);
   await expectAccessible(page);
 
-  await choose(page, "Raw", "Online only");
+  await choose(page, "Raw", "On demand");
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(away);
   await readFile(laptop.path("Trip/Raw/one.bin"));
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(here);

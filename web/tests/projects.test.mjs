@@ -115,12 +115,12 @@ test("the project page asks before it changes rights, and renames and deletes", 
   const page = await openAs(anna, "/p/Clbu");
   const dialog = page.getByRole("dialog");
   await page.getByRole("link", { name: "2 members" }).click();
-  await button(page, "Ben Berg: Can edit").click();
-  await page.getByRole("menuitem", { name: "Can view" }).click();
+  await button(page, "Ben Berg: Editor").click();
+  await page.getByRole("menuitem", { name: "Viewer" }).click();
   await expect(dialog.getByText("Their links will stop working")).toBeVisible();
   await expect.poll(roles).toEqual(["owner", "editor"]);
   await button(dialog, "Change access").click();
-  await button(page, "Ben Berg: Can view").click();
+  await button(page, "Ben Berg: Viewer").click();
   await page.getByRole("menuitem", { name: "Remove" }).click();
   await button(dialog, "Remove").click();
   await expect(page.getByText("Removed Ben Berg")).toBeVisible();
@@ -132,8 +132,8 @@ test("the project page asks before it changes rights, and renames and deletes", 
   await button(dialog, "Save").click();
   await expect(link(page, "Club")).toBeVisible();
   await expectAccessible(page);
-  await button(page, "Delete").click();
-  await button(dialog, "Delete").click();
+  await button(page, "Remove").click();
+  await button(dialog, "Remove").click();
   await expect(link(page, "Club")).toHaveCount(0);
   await page.getByRole("button", { name: "Undo" }).click();
   await expect(link(page, "Club")).toBeVisible();

@@ -180,7 +180,7 @@ test("an admin adds a user, who can log in until the admin disables them", async
   await page.getByLabel("Current password").fill(server.admin.password);
   await page.getByLabel("New password").fill("the admin's password");
   await page.getByRole("button", { name: "Open my drive" }).click();
-  await page.getByRole("region", { name: "People" }).getByRole("button", { name: "Add" }).click();
+  await page.getByRole("region", { name: "Users" }).getByRole("button", { name: "Add" }).click();
   await page.getByLabel("Name", { exact: true }).fill("Carla");
   await page.getByLabel("Storage in GB").fill("5");
   await expectAccessible(page);

@@ -215,7 +215,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "Offer a project to ben",
         "larder project transfer photos ben",
     ),
-    ("Delete a project", "larder project remove photos"),
+    ("Remove a project", "larder project remove photos"),
     (
         "Bring back a deleted project",
         "larder project restore photos",

@@ -185,7 +185,7 @@ fn execute(device: &Device, command: &DeviceCommand) -> Result<()> {
         DeviceAction::Cancel => return control(FetchCommand::Cancel),
         DeviceAction::Free => return free(device, target()?.as_ref()),
         DeviceAction::KeepLocal => Keep::Copy,
-        DeviceAction::KeepServer => Keep::File,
+        DeviceAction::KeepServer => Keep::Original,
         DeviceAction::KeepBoth => Keep::Both,
     };
 

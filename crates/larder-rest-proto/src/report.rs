@@ -105,7 +105,7 @@ pub enum DeviceAction {
     Free,
     /// Equivalent to `larder conflicts --keep copy`.
     KeepLocal,
-    /// Equivalent to `larder conflicts --keep file`.
+    /// Equivalent to `larder conflicts --keep original`.
     KeepServer,
     /// Equivalent to `larder conflicts --keep both`.
     KeepBoth,

@@ -296,7 +296,7 @@ def _resolve(conflict, copy):
             _version_link("conflict.open-file", file, conflict["by"]),
             _version_link("conflict.open-copy", copy, conflict["copy_by"]),
         ]
-        keep = dialogs.ask(message, ["file", "copy", "both"], links)
+        keep = dialogs.ask(message, ["original", "copy", "both"], links)
     else:
         dialogs.ask(
             message, ["done"], [dialogs.file_link(text("conflict.open-folder"), os.path.dirname(copy))]

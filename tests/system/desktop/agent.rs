@@ -104,7 +104,7 @@ fn each_problem_has_one_notification_whose_button_solves_it() {
 
     desktop.world.disconnect();
     desktop.run("echo left >$D/left.txt; larder umount Larder");
-    assert_eq!(wait_for_notification(&desktop, "not connected"), 4);
+    assert_eq!(wait_for_notification(&desktop, "not mounted"), 4);
     desktop.world.reconnect();
     desktop.sh("dunstctl context");
     desktop.wait_until("the unsent file", || desktop.on_server("left.txt").exists());
@@ -125,7 +125,7 @@ fn an_ejected_drive_accepts_no_files_and_returns_without_a_terminal() {
     };
     desktop.sh("fusermount3 -uz Larder");
     assert_nothing_can_be_saved(&desktop);
-    wait_for_notification(&desktop, "not connected");
+    wait_for_notification(&desktop, "not mounted");
     for command in ["larder status", "larder doctor"] {
         desktop.wait_for_output(command, "Larder is not mounted");
     }
@@ -135,7 +135,7 @@ fn an_ejected_drive_accepts_no_files_and_returns_without_a_terminal() {
     desktop.wait_for_text("Close");
     assert_nothing_can_be_saved(&desktop);
     desktop.sh("dunstctl close-all");
-    desktop.click("Connect");
+    desktop.click("Mount");
     desktop.wait_for_output("ls Larder", "home");
 
     // The next step also says how to do without the mount.
@@ -164,11 +164,11 @@ fn a_server_without_its_mount_has_a_problem_that_the_desktop_solves() {
     assert!(has_problem());
     desktop.wait_for_output("larder doctor", "move its contents elsewhere");
 
-    wait_for_notification(&desktop, "not connected");
+    wait_for_notification(&desktop, "not mounted");
     desktop.sh("dunstctl context");
     desktop.wait_for_text("in the way");
     desktop.sh("mv Larder/stray .; dunstctl close-all");
-    desktop.click("Connect");
+    desktop.click("Mount");
     desktop.wait_for_output("ls Larder", "home");
     assert!(!has_problem());
 

@@ -442,7 +442,7 @@ export const features: FeatureTexts = {
       removed: (user) => `${user} entfernt`,
     },
     people: {
-      title: "Leute",
+      title: "Benutzer",
       add: "Hinzufügen",
       admin: "Admin",
       disabled: "Gesperrt",
@@ -451,7 +451,7 @@ export const features: FeatureTexts = {
       devices: (n) => (n === 1 ? "1 Gerät oder App-Passwort" : `${n} Geräte und App-Passwörter`),
       more: (user) => `Befehle für ${user}`,
       effects: {
-        makeAdmin: (user) => `${user} kann dann alle Personen verwalten und jedem Projekt beitreten.`,
+        makeAdmin: (user) => `${user} kann dann alle Benutzer verwalten und jedem Projekt beitreten.`,
         makeUser: (user) => `${user} kann diesen Server dann nicht mehr verwalten.`,
         disable: (user) =>
           `${user} kann sich dann nicht mehr anmelden. Geräte und Links dieser Person funktionieren nicht mehr.`,
@@ -479,7 +479,7 @@ export const features: FeatureTexts = {
       restore: "Wiederherstellen",
       restored: (project) => `${project} wiederhergestellt`,
     },
-    page: { title: "Server", people: "Personen und Projekte", health: "Zustand" },
+    page: { title: "Server", people: "Benutzer und Projekte", health: "Zustand" },
     missingDecoder: (name) => {
       const files: Record<string, string> = {
         ffmpeg: "Videos",
@@ -565,7 +565,7 @@ export const features: FeatureTexts = {
       folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an und hänge sie ein."],
       not_mounted: [
         "Das Laufwerk ist auf dem Server nicht eingehängt",
-        "Wähle „Verbinden“ in der Benachrichtigung auf seinem Desktop oder starte den Server neu.",
+        "Wähle „Einhängen“ in der Benachrichtigung auf seinem Desktop oder starte den Server neu.",
       ],
       certificate_expiring: [
         "Das Zertifikat endet bald und wurde nicht erneuert",
@@ -618,7 +618,7 @@ export const features: FeatureTexts = {
       intro:
         "Nimmt zurück, was eine Person oder ein Gerät überschrieben, umbenannt, gelöscht oder hinzugefügt hat. Die Arbeit aller anderen bleibt. Melde ein infiziertes Gerät zuerst ab.",
       project: "Projekt",
-      person: "Person",
+      person: "Benutzer",
       device: "Gerät",
       guests: (link) => `Gäste eines Upload-Links (${link})`,
       server: "Befehle auf dem Server",
@@ -820,7 +820,7 @@ export const features: FeatureTexts = {
       space: (kept, free) => `${kept} belegt · ${free} frei`,
       note: "Änderungen gelten, sobald es online ist.",
       pinned: "Angeheftet",
-      "on-demand": "Nur online",
+      "on-demand": "Bei Bedarf",
       excluded: "Ausgeschlossen",
       atLeast: (size) => `über ${size}`,
       free: (size) => `, ${size} frei`,
@@ -1183,7 +1183,7 @@ export const features: FeatureTexts = {
       project: "Projekt",
       inPlaceNote:
         "Dieses Projekt zeigt einen Ordner auf dem Server. Die Dateien lassen sich nur dort ändern. Larder sichert sie nicht und behält keine früheren Versionen.",
-      homeNote: "„home“ gehört zum Server und lässt sich weder umbenennen noch löschen.",
+      homeNote: "„home“ gehört zum Server und lässt sich weder umbenennen noch entfernen.",
       rename: "Umbenennen",
       renameTitle: "Projekt umbenennen",
       renameNote:
@@ -1202,12 +1202,12 @@ export const features: FeatureTexts = {
       leaveTitle: (project) => `„${project}“ verlassen?`,
       leaveText:
         "Du verlierst den Zugriff auf die Dateien, und deine Links werden entfernt. Ein Besitzer kann dich wieder hinzufügen.",
-      delete: "Löschen",
-      deleteRow: "Dieses Projekt löschen",
-      deleteTitle: (project) => `„${project}“ löschen?`,
+      delete: "Entfernen",
+      deleteRow: "Dieses Projekt für alle Mitglieder entfernen",
+      deleteTitle: (project) => `„${project}“ für alle Mitglieder entfernen?`,
       deleteText:
         "Alle Mitglieder verlieren die Dateien, und Links funktionieren nicht mehr. Ein Admin kann das Projekt 30 Tage lang wiederherstellen.",
-      deleted: (project) => `„${project}“ gelöscht`,
+      deleted: (project) => `„${project}“ entfernt`,
     },
     renameDialog: {
       name: "Name",
@@ -1231,7 +1231,7 @@ export const features: FeatureTexts = {
         "Jedes Mitglied im selben Netz kann dann herausfinden, welche Dateien die anderen geöffnet haben, sowie die Namen und Adressen ihrer Geräte.",
       save: "Speichern",
     },
-    roles: { owner: "Besitzer", editor: "Kann bearbeiten", viewer: "Kann ansehen" },
+    roles: { owner: "Besitzer", editor: "Bearbeiter", viewer: "Betrachter" },
   },
 
   phone: {

@@ -443,7 +443,7 @@ export const features = {
       removed: (user: string) => `Removed ${user}`,
     },
     people: {
-      title: "People",
+      title: "Users",
       add: "Add",
       admin: "Admin",
       disabled: "Disabled",
@@ -452,7 +452,7 @@ export const features = {
       devices: (n: number) => (n === 1 ? "1 device or app password" : `${n} devices and app passwords`),
       more: (user: string) => `Actions for ${user}`,
       effects: {
-        makeAdmin: (user: string) => `${user} will be able to manage all people, and to join any project.`,
+        makeAdmin: (user: string) => `${user} will be able to manage all users, and to join any project.`,
         makeUser: (user: string) => `${user} will no longer be able to manage this server.`,
         disable: (user: string) =>
           `${user} won’t be able to log in, and their devices and links will stop working.`,
@@ -480,7 +480,7 @@ export const features = {
       restore: "Restore",
       restored: (project: string) => `Restored ${project}`,
     },
-    page: { title: "Server", people: "People and projects", health: "Health" },
+    page: { title: "Server", people: "Users and projects", health: "Health" },
     missingDecoder: (name: string) => {
       const files: Record<string, string> = {
         ffmpeg: "Videos",
@@ -566,7 +566,7 @@ export const features = {
       folder_missing: ["A shown folder is missing", "Connect and mount its disk."],
       not_mounted: [
         "The drive is not mounted on the server",
-        "Choose Connect in the notification on its desktop, or restart the server.",
+        "Choose Mount in the notification on its desktop, or restart the server.",
       ],
       certificate_expiring: [
         "The certificate expires soon and has not been renewed",
@@ -617,7 +617,7 @@ export const features = {
       intro:
         "Takes back what one person or device has overwritten, renamed, deleted or added. Everyone else’s work stays. If a device is infected, log it out first.",
       project: "Project",
-      person: "Person",
+      person: "User",
       device: "Device",
       guests: (link: string) => `Guests of an upload link (${link})`,
       server: "Commands on the server",
@@ -818,7 +818,7 @@ export const features = {
       space: (kept: string, free: string) => `${kept} kept · ${free} free`,
       note: "Changes apply as soon as the device is online.",
       pinned: "Pinned",
-      "on-demand": "Online only",
+      "on-demand": "On demand",
       excluded: "Excluded",
       atLeast: (size: string) => `over ${size}`,
       free: (size: string) => `, ${size} free`,
@@ -1174,7 +1174,7 @@ export const features = {
       project: "Project",
       inPlaceNote:
         "This project shows a folder on the server. Its files can only be changed there, and Larder keeps no backup or earlier versions of them.",
-      homeNote: "“home” belongs to the server, so it can’t be renamed or deleted.",
+      homeNote: "“home” belongs to the server, so it can’t be renamed or removed.",
       rename: "Rename",
       renameTitle: "Rename project",
       renameNote: "Other current members keep the old name, so that their synced folders don’t move.",
@@ -1192,12 +1192,12 @@ export const features = {
       leaveTitle: (project: string) => `Leave “${project}”?`,
       leaveText:
         "You will lose access to its files, and your links will be removed. An owner can add you again.",
-      delete: "Delete",
-      deleteRow: "Delete this project",
-      deleteTitle: (project: string) => `Delete “${project}”?`,
+      delete: "Remove",
+      deleteRow: "Remove this project for all members",
+      deleteTitle: (project: string) => `Remove “${project}” for all members?`,
       deleteText:
         "All members will lose its files, and its links will stop working. An admin can restore it for 30 days.",
-      deleted: (project: string) => `Deleted “${project}”`,
+      deleted: (project: string) => `Removed “${project}”`,
     },
     renameDialog: {
       name: "Name",
@@ -1220,7 +1220,7 @@ export const features = {
         "Any member on the same network can then find out which files the others have opened, and the names and addresses of their devices.",
       save: "Save",
     },
-    roles: { owner: "Owner", editor: "Can edit", viewer: "Can view" },
+    roles: { owner: "Owner", editor: "Editor", viewer: "Viewer" },
   },
 
   phone: {

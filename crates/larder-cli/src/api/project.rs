@@ -81,7 +81,7 @@ enum ProjectCommand {
         /// User name of the new owner
         user: String,
     },
-    /// Delete a project; it can be restored for 30 days
+    /// Remove a project; it can be restored for 30 days
     Remove {
         /// Project name or ID
         project: String,

@@ -32,11 +32,11 @@ pub struct ConflictsArgs {
     /// Folder in a mounted project, or a synced or published folder; with --keep, either of the two
     /// conflicting files [default: all mounts and folders]
     path: Option<PathBuf>,
-    /// Resolve the conflict by keeping the file, its conflict copy, or both
+    /// Resolve the conflict by keeping the original, the conflict copy, or both
     #[arg(
         long,
         value_enum,
-        value_name = "file|copy|both",
+        value_name = "original|copy|both",
         hide_possible_values = true,
         requires = "path"
     )]
@@ -47,7 +47,7 @@ pub struct ConflictsArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum KeepArg {
     /// Keep the version that reached the server first
-    File,
+    Original,
     /// Keep the version in the conflict copy, which may come from another device
     Copy,
     /// Keep both files
@@ -57,7 +57,7 @@ enum KeepArg {
 impl From<KeepArg> for Keep {
     fn from(keep: KeepArg) -> Keep {
         match keep {
-            KeepArg::File => Keep::File,
+            KeepArg::Original => Keep::Original,
             KeepArg::Copy => Keep::Copy,
             KeepArg::Both => Keep::Both,
         }
@@ -388,8 +388,16 @@ fn format_conflicts(conflicts: &[ListedConflict]) -> String {
         };
 
         let found = to_local(&conflict.at);
-        table
-            .add([&*found, over, "file", &author(&conflict.by), &(path + note)].map(str::to_owned));
+        table.add(
+            [
+                &*found,
+                over,
+                "original",
+                &author(&conflict.by),
+                &(path + note),
+            ]
+            .map(str::to_owned),
+        );
         if conflict.copy.is_some() {
             table.add(["", "", "copy", &author(&conflict.copy_by), &copy].map(str::to_owned));
         }
@@ -409,7 +417,7 @@ fn format_resolved(keep: Keep, response: &ListedConflict) -> String {
     let [path, copy] = full_paths(response).map(|path| escape::line(&path).into_owned());
     match keep {
         _ if response.copy.is_none() => format!("Kept {path}\n"),
-        Keep::File => format!("Kept {path}\n"),
+        Keep::Original => format!("Kept {path}\n"),
         Keep::Copy => format!("Kept the conflict copy as {path}\n"),
         Keep::Both => format!("Kept both files: {path} and {copy}\n"),
     }

@@ -98,7 +98,7 @@ pub fn why(project: &OpenProject<'_>, path: &DrivePath) -> Result<WhyResponse> {
 fn placement_label(decision: Decision) -> &'static str {
     match decision.placement {
         Placement::Pinned => "Pinned on this device",
-        Placement::OnDemand => "Online only",
+        Placement::OnDemand => "On demand",
         Placement::Excluded => "Excluded on this device",
     }
 }

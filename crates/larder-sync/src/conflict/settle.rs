@@ -16,7 +16,7 @@ use std::fmt::Display;
 #[serde(rename_all = "kebab-case")]
 pub enum Keep {
     /// One file with the content that reached the server first.
-    File,
+    Original,
     /// One file with the content of the conflict copy, whichever device wrote it.
     Copy,
     /// Both files.
@@ -146,7 +146,7 @@ fn resolution_commit(
 ) -> Result<(Vec<Expect>, Vec<Op>)> {
     let conflict = &paths.conflict;
     let delete_record = conflict.delete_op();
-    let (Some(copy), Keep::File | Keep::Copy) = (&paths.copy, keep) else {
+    let (Some(copy), Keep::Original | Keep::Copy) = (&paths.copy, keep) else {
         return Ok((Vec::new(), vec![delete_record]));
     };
 

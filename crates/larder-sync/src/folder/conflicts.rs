@@ -596,7 +596,7 @@ mod tests {
 
     #[test]
     fn resolving_a_conflict_loses_no_content() {
-        for (keep, kept, lost) in [(Keep::Copy, "b", "a"), (Keep::File, "a", "b")] {
+        for (keep, kept, lost) in [(Keep::Copy, "b", "a"), (Keep::Original, "a", "b")] {
             let dir = tempfile::tempdir().expect("the temporary folder is created");
             let dir = dir.path();
             for name in ["a", "b"] {

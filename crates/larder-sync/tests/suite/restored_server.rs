@@ -192,8 +192,8 @@ fn the_user_can_keep_either_version_of_a_recovered_file() {
         resolve_conflict(&world.device.deps.drive, &actor, &path, keep)
     };
     resolve("/a", Keep::Copy).expect("the old path names the conflict");
-    resolve("/Recovered/b", Keep::File).expect("the copy names the conflict");
-    resolve("/c", Keep::File).expect_err("the copy is the only version");
+    resolve("/Recovered/b", Keep::Original).expect("the copy names the conflict");
+    resolve("/c", Keep::Original).expect_err("the copy is the only version");
     world.assert_syncs_to(&[("/Recovered/c", "only"), ("/a", "new"), ("/b", "old")]);
 }
 

@@ -52,7 +52,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
     let Some(world) = World::new() else { return };
     let one = world.device();
     let mut two = world.device();
-    for (side, content) in [("copy", &b"of the other"[..]), ("file", b"of the one")] {
+    for (side, content) in [("copy", &b"of the other"[..]), ("original", b"of the one")] {
         write_conflicting_changes(&world, &one, &mut two);
         assert!(eventually(|| conflicts(&one).len() == 1));
         let listed = conflicts(&two);
@@ -97,7 +97,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
     assert!(eventually(|| conflicts(&two).is_empty()));
     assert_eq!((two.names().len(), conflicts(&two).len()), (2, 0));
     let path = two.path("letter.txt").display().to_string();
-    let no_conflict = two.env.run(&["conflicts", &path, "--keep", "file"], 30);
+    let no_conflict = two.env.run(&["conflicts", &path, "--keep", "original"], 30);
     assert!(
         no_conflict.code() == 1
             && no_conflict

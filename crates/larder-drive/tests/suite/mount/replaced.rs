@@ -285,7 +285,7 @@ fn a_rejected_database_waits_for_its_application_and_holds_up_nothing_else() {
     device.settle(&[]);
     assert_eq!(device.uploaded("file (conflict)"), OLD);
     assert_eq!(device.uploaded("file (conflict)-wal"), b"rows");
-    device.resolve("file", Keep::File);
+    device.resolve("file", Keep::Original);
     assert_eq!(device.names(), ["file", "letter"]);
 }
 
