@@ -453,8 +453,8 @@ mod tests {
             ..ListedConflict::default()
         };
         let shown = format_conflicts(&[one]);
-        assert!(shown.contains("file     anna (desk)   /a\n"), "{shown}");
-        assert!(shown.ends_with("copy     ben (laptop)  /b\n"), "{shown}");
+        assert!(shown.contains("original  anna (desk)   /a\n"), "{shown}");
+        assert!(shown.ends_with("copy      ben (laptop)  /b\n"), "{shown}");
     }
 
     #[test]
