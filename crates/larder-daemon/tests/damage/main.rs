@@ -28,6 +28,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const CASES: u64 = 25;
 /// The number of failing cases whose stories are printed.
 const MAX_STORIES: usize = 12;
+const BACKUP_KINDS: [BackupKind; 4] = [
+    BackupKind::None,
+    BackupKind::Plain,
+    BackupKind::Plain,
+    BackupKind::Offloading,
+];
 
 /// How often each message was checked, so that a run shows what it has covered.
 type Counts = BTreeMap<&'static str, u64>;
@@ -40,13 +46,7 @@ fn messages_about_disks_and_backups_are_true() {
 
     for seed in first..first + larder_testkit::rounds(CASES) {
         let mut random = Random::new(seed);
-        let kinds = [
-            BackupKind::None,
-            BackupKind::Plain,
-            BackupKind::Plain,
-            BackupKind::Offloading,
-        ];
-        let mut server = Server::new(*random.choose(&kinds));
+        let mut server = Server::new(*random.choose(&BACKUP_KINDS));
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             run_case(&mut server, &mut random, &mut counts).expect("no command fails unexpectedly");
         }));
@@ -64,6 +64,15 @@ fn messages_about_disks_and_backups_are_true() {
     for message in ["intact", "up to date", "problem", "intact copy"] {
         assert!(counts.contains_key(message), "no case said {message:?}");
     }
+}
+
+/// This seed damages the same part of the log on the disk and in the backup, so that `backup verify`
+/// cannot repair it. The server then restarts.
+#[test]
+fn a_restart_does_not_make_a_damaged_backup_look_up_to_date() -> Result<()> {
+    let mut random = Random::new(2_844_341_461);
+    let mut server = Server::new(*random.choose(&BACKUP_KINDS));
+    run_case(&mut server, &mut random, &mut Counts::new())
 }
 
 fn run_case(server: &mut Server, random: &mut Random, counts: &mut Counts) -> Result<()> {

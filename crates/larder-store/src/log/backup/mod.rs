@@ -270,7 +270,8 @@ impl LogBackup {
 
         let mut state = self.automatic_check.lock();
         if is_primary && matches!(*state, AutomaticCheck::Unknown) {
-            *state = AutomaticCheck::DoneAt(verify::last_check(context)?.unwrap_or_default());
+            let intact_at = verify::last_check(context)?.intact_at;
+            *state = AutomaticCheck::DoneAt(intact_at.unwrap_or_default());
         }
 
         let is_due = match *state {
@@ -401,10 +402,14 @@ impl LogBackup {
         };
         let outcome = run();
 
-        if outcome.is_err() {
-            // Leave unfinished repairs to the automatic check.
-            let mut progress = context.progress.lock();
-            progress.is_check_wanted |= !progress.status.lost_objects.is_empty();
+        let has_lost_objects = !context.progress.lock().status.lost_objects.is_empty();
+        if outcome.is_err() && has_lost_objects {
+            // Leave unfinished repairs to the automatic check, even after a restart. If the store
+            // rejects the record too, the first error says why.
+            context.progress.lock().is_check_wanted = true;
+            if context.role() == BackupRole::Primary {
+                let _ = context.record_check(None);
+            }
         }
         outcome
     }

@@ -8,6 +8,7 @@ use super::claims;
 use super::damage::Damage;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
+use super::verify::LastCheck;
 use crate::log::appender::Replica;
 use crate::log::backup_format::manifest::{
     self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
@@ -160,10 +161,16 @@ impl BackupContext {
         self.offloads.load(Ordering::Relaxed)
     }
 
-    /// Records in the object store when all objects were last found intact. Without a time, the next
-    /// start checks them again.
-    pub(super) fn record_check(&self, time: Option<Timestamp>) -> Result<()> {
-        let record = manifest::encode(&(self.remote.local().token, time));
+    /// Records in the object store when all objects were last found intact, and which ones are known
+    /// to be lost. Without a time, the next start checks them again.
+    pub(super) fn record_check(&self, intact_at: Option<Timestamp>) -> Result<()> {
+        let token = self.remote.local().token;
+        let lost_objects = self.progress.lock().status.lost_objects.clone();
+        let record = manifest::encode(&LastCheck {
+            token,
+            intact_at,
+            lost_objects,
+        });
         self.remote.objects.put(LAST_CHECK, &record)
     }
 

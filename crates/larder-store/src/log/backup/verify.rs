@@ -19,6 +19,7 @@ use crate::log::slot::{CHUNK, RecordLocation, Slot};
 use crate::log::stats::ScrubStats;
 use larder_core::{ChunkId, ErrorKind, Result, Timestamp, existing};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -76,6 +77,14 @@ impl Check {
     ) -> Result<Self> {
         let mut report = VerifyReport::default();
         if context.role() == BackupRole::Primary {
+            // A quick check would not rediscover damage in the middle of an object.
+            let mut lost = last_check(context)?.lost_objects;
+            context
+                .progress
+                .lock()
+                .status
+                .lost_objects
+                .append(&mut lost);
             report.repaired = uploader.lock().repair_entries()?;
         }
 
@@ -178,9 +187,15 @@ impl Check {
             report.repaired += (damaged_count - report.damaged.len()) as u64;
         }
 
+        report.damaged.sort();
+        {
+            let lost_objects = &mut context.progress.lock().status.lost_objects;
+            lost_objects.retain(|name| !self.suspects.contains(name));
+            lost_objects.extend(report.damaged.iter().cloned());
+        }
+
         if is_primary {
-            // If damage remains, record no time. The status does not survive a restart, and without
-            // a time the next start checks the backup again and rediscovers the damage.
+            // If damage remains, record no time, so that the next start checks the backup again.
             let time = if report.damaged.is_empty() {
                 Some((context.backup.now)())
             } else {
@@ -188,11 +203,6 @@ impl Check {
             };
             context.record_check(time)?;
         }
-
-        report.damaged.sort();
-        let lost_objects = &mut context.progress.lock().status.lost_objects;
-        lost_objects.retain(|name| !self.suspects.contains(name));
-        lost_objects.extend(report.damaged.iter().cloned());
         Ok(report)
     }
 
@@ -259,13 +269,26 @@ impl Check {
     }
 }
 
-/// Returns the time at which this data directory last found the backup intact.
-pub(super) fn last_check(context: &BackupContext) -> Result<Option<Timestamp>> {
-    let found =
-        primaries::look_up::<([u8; 16], Option<Timestamp>)>(&context.remote.objects, LAST_CHECK)?;
-    match found {
-        Ok((token, time)) if token == context.remote.local().token => Ok(time),
-        _ => Ok(None),
+/// The content of the object [`LAST_CHECK`].
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct LastCheck {
+    /// Identifies the data directory that made the check.
+    pub(super) token: [u8; 16],
+    /// The time of the check, unless it found damage that it could not repair.
+    pub(super) intact_at: Option<Timestamp>,
+    /// The names of the objects that are still missing or damaged.
+    pub(super) lost_objects: BTreeSet<String>,
+}
+
+/// Returns this data directory's last check. A record that is lost or cannot be decoded counts as
+/// no check, so the next one is due at once.
+pub(super) fn last_check(context: &BackupContext) -> Result<LastCheck> {
+    let Ok(bytes) = primaries::look_up_bytes(&context.remote.objects, LAST_CHECK)? else {
+        return Ok(LastCheck::default());
+    };
+    match manifest::decode::<LastCheck>(LAST_CHECK, &bytes) {
+        Ok(check) if check.token == context.remote.local().token => Ok(check),
+        _ => Ok(LastCheck::default()),
     }
 }
 

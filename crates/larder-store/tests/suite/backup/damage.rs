@@ -3,10 +3,11 @@
 
 use super::fixture::*;
 use crate::log::fixture::{corrupt_index, flip_bit, noise};
-use larder_core::{ErrorKind, PartCipher};
+use larder_core::{Error, ErrorKind, PartCipher};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
+use larder_testkit::objects::Method;
 use larder_testkit::{Random, mutate, rounds, scaled};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -289,6 +290,29 @@ fn verify_repairs_damaged_and_missing_objects() {
     }
     let verified = verify();
     assert_eq!((verified.damaged.len(), verified.repaired), (0, 0));
+}
+
+#[test]
+fn damage_that_verify_could_not_repair_is_repaired_after_a_restart() {
+    let (machine, store, drive) = backed_up_drive();
+    let name = &machine.objects.names("log/")[1];
+    machine.objects.flip_bit_in(name, 1234);
+    machine.objects.set_hook(|method, name| match method {
+        Method::Put if name.contains("log/") => Err(Error::unavailable("the upload fails")),
+        _ => Ok(()),
+    });
+    backup(&store)
+        .verify(&mut |_| ())
+        .expect_err("the repair fails");
+    drop(store);
+
+    machine.objects.clear_hook();
+    let store = machine.open();
+    let verified = backup(&store)
+        .verify_quickly(&mut |_| ())
+        .expect("the backup is verified");
+    assert_eq!((verified.damaged.len(), verified.repaired), (0, 1));
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]
