@@ -4,7 +4,7 @@ use super::World;
 use crate::laptop::Rule;
 use crate::operation::{Client, LaptopEvent, User};
 use crate::oracle::{Checked, Excuse, Invariant};
-use crate::tree::{Content, is_within, project};
+use crate::tree::{Content, project};
 use larder_core::ErrorKind;
 use larder_rest_proto::PinState;
 
@@ -155,9 +155,7 @@ impl World {
 
         if let Err(error) = laptop.free(path) {
             let is_expected = match error.kind() {
-                ErrorKind::Denied => {
-                    matches!(&laptop.rule(), Some(Rule::Pin(top)) if is_within(path, top))
-                }
+                ErrorKind::Denied => laptop.pins(path),
                 ErrorKind::Conflict => {
                     self.restored.contains(&client)
                         || laptop.replicas[project(path)].is_cursor_expired()?
