@@ -21,6 +21,7 @@ use larder_store::catalog::{
 };
 use larder_store::log::LogStore;
 use larder_store::{Catalog, ChunkStore, KvCatalog, ProjectKv, Projects};
+use larder_sync::outbox::MirrorStore;
 use larder_system::data_directory::{contains_drive, create_private, is_device};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use serde::Serialize;
@@ -166,8 +167,9 @@ fn export_projects(
     }
 
     for (number, name) in names {
+        let catalog = KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number));
         let mut project = ProjectExport {
-            catalog: &KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number)),
+            catalog: &Arc::new(catalog),
             store,
             possesses: &|id| Ok(is_cache || projects.possesses(number, id)?),
             target,
@@ -269,7 +271,7 @@ fn project_names(
 
 /// The export of one project.
 struct ProjectExport<'a> {
-    catalog: &'a KvCatalog,
+    catalog: &'a Arc<KvCatalog>,
     store: &'a LogStore,
     /// Returns true if the project has stored a chunk itself.
     possesses: &'a dyn Fn(&ChunkId) -> Result<bool>,
@@ -309,9 +311,13 @@ impl ProjectExport<'_> {
         if self.report.is_log_incomplete {
             self.write_orphans(&lost_folder)?;
         }
-        for autosave in autosaved_files(self.catalog) {
+        for autosave in autosaved_files(&**self.catalog) {
             let written =
                 autosave.and_then(|(node, root)| self.write_autosave(&node, &root, &lost_folder));
+            self.skip_on_error(written, &lost_folder)?;
+        }
+        if self.report.is_device {
+            let written = self.write_unsent(&lost_folder);
             self.skip_on_error(written, &lost_folder)?;
         }
 
@@ -397,23 +403,51 @@ impl ProjectExport<'_> {
 
     /// Writes the unpublished content of a file that was open in a mount into `folder`.
     fn write_autosave(&mut self, node: &Node, root: &ManifestRoot, folder: &Path) -> Result<()> {
-        let current_name = existing(self.catalog.node(node.id))?.and_then(|current| current.name);
-        let name = match current_name {
-            Some(name) => name,
-            None => Name::new(node.id.to_string())?,
-        };
-        let path = unused_path(child(folder, &name.with_label("interrupted")?), node.id.0);
-
-        // The file's hard links have the published content.
-        self.links.remove(&node.id);
-        fs::create_dir_all(folder).map_err(write_error)?;
-        self.write_file(node, root, &path)
-            .map_err(|error| error.context(&name))?;
+        let path = self.rescue(node.id, root, "interrupted", folder)?;
         set_attributes(node, &path);
+        Ok(())
+    }
+
+    /// Writes a device's unsent contents into `folder`, unless the exported tree has them.
+    fn write_unsent(&mut self, folder: &Path) -> Result<()> {
+        for (file, root) in MirrorStore::new(self.catalog.clone()).unsent_contents()? {
+            let node = existing(self.catalog.node(file))?;
+            let node = node.filter(|node| node.manifest_root() == Some(&root));
+            if node.is_some() && self.seen.contains(&file) {
+                continue;
+            }
+
+            let written = self.rescue(file, &root, "unsent", folder);
+            if let (Ok(path), Some(node)) = (&written, &node) {
+                set_attributes(node, path);
+            }
+            self.skip_on_error(written.map(drop), folder)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a content of `file` that is not in the tree into `folder`, with `label` in its name.
+    /// Returns the new path.
+    fn rescue(
+        &mut self,
+        file: NodeId,
+        root: &ManifestRoot,
+        label: &str,
+        folder: &Path,
+    ) -> Result<PathBuf> {
+        let name = match existing(self.catalog.node(file))?.and_then(|node| node.name) {
+            Some(name) => name,
+            None => Name::new(file.to_string())?,
+        };
+        let path = unused_path(child(folder, &name.with_label(label)?), file.0);
+
+        fs::create_dir_all(folder).map_err(write_error)?;
+        self.create_file(root, &path)
+            .map_err(|error| error.context(&name))?;
 
         self.report.files += 1;
         self.report.rescued += 1;
-        Ok(())
+        Ok(path)
     }
 
     /// Returns as much of a file's path as its ancestors remember, with node ids in place of lost
@@ -455,6 +489,14 @@ impl ProjectExport<'_> {
                 return Ok(());
             }
         }
+        self.create_file(root, path)?;
+        if node.nlink > 1 {
+            self.links.insert(node.id, path.to_owned());
+        }
+        Ok(())
+    }
+
+    fn create_file(&mut self, root: &ManifestRoot, path: &Path) -> Result<()> {
         let file = File::create_new(path).map_err(write_error)?;
         if let Err(error) = self.write_content(root, &file, path) {
             // A partial file could be mistaken for the real one.
@@ -462,9 +504,6 @@ impl ProjectExport<'_> {
             return Err(error);
         }
         self.report.bytes += root.size_bytes;
-        if node.nlink > 1 {
-            self.links.insert(node.id, path.to_owned());
-        }
         Ok(())
     }
 

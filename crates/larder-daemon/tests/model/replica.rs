@@ -297,9 +297,11 @@ impl Replica {
     pub fn cached_contents(&self) -> Result<Vec<Content>> {
         let mut tree = Tree::default();
         tree.add_project(self.deps.mirror.local(), "cache")?;
+        let unsent = self.deps.mirror.store.unsent_contents()?;
         Ok(tree
             .files
             .into_values()
+            .chain(unsent.values().map(Content::of_manifest))
             .filter(|content| self.is_cached(*content))
             .collect())
     }

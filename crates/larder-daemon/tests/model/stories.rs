@@ -1372,3 +1372,29 @@ fn folders_that_are_moved_into_each_other_form_no_cycle() {
         Operation::Laptop(Anna, LaptopEvent::PushOnce),
     ]);
 }
+
+#[test]
+fn a_file_that_a_pin_has_followed_through_two_projects_cannot_be_freed() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/y.txt".into())),
+        Operation::Server(Command::Split("home/a".into())),
+        Operation::Server(Command::Move(in_split(2, "y.txt"), "home/z.txt".into())),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Free("home/z.txt".into())),
+    ]);
+}
+
+#[test]
+fn a_paused_edit_can_be_exported_after_its_folder_and_its_project_are_gone() {
+    replay([
+        Operation::Server(Command::BackUp),
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Anna),
+        write(Anna, &in_split(1, "b/z.txt")),
+        Operation::Laptop(Anna, LaptopEvent::Pause(in_split(1, "b"))),
+        Operation::Server(Command::Split(in_split(1, "b"))),
+        sync(Anna),
+        Operation::Server(Command::RestoreServer),
+    ]);
+}

@@ -2,7 +2,7 @@
 //!
 //! A path starts with the name of its project, as in `home/a/x.txt`.
 
-use larder_core::{ChunkId, DrivePath, ErrorKind, Node, NodeId, Result};
+use larder_core::{ChunkId, DrivePath, ErrorKind, ManifestRoot, Node, NodeId, Result};
 use larder_store::Catalog;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -64,10 +64,14 @@ impl Content {
 
     /// Recognizes a file by its manifest, so that looking at a device does not fill its cache.
     pub fn of_node(node: &Node) -> Self {
-        match node.manifest_root().map(|root| &root.extents[..]) {
-            None | Some([]) => Self::Empty,
-            Some([extent]) => Self::of_chunk(&extent.id),
-            Some(_) => Self::Garbage,
+        node.manifest_root().map_or(Self::Empty, Self::of_manifest)
+    }
+
+    pub fn of_manifest(root: &ManifestRoot) -> Self {
+        match &root.extents[..] {
+            [] => Self::Empty,
+            [extent] => Self::of_chunk(&extent.id),
+            _ => Self::Garbage,
         }
     }
 

@@ -61,12 +61,15 @@ pub(crate) use times::record_server_ctime;
 use databases::TrackedDatabase;
 use dirty::DirtyFlag;
 use hooks::DeviceHooks;
-use larder_core::{Name, NameTiming, NodeId, QueuedEntry, Result, Timestamp, existing};
+use larder_core::{
+    ManifestRoot, Name, NameTiming, NodeId, QueuedEntry, Result, Timestamp, existing,
+};
 use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use larder_store::kv::KeyValue;
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn, decode};
 use larder_store::{Catalog, Commit, Committed, Durability};
 use outdated::DueItem;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -159,6 +162,32 @@ impl MirrorStore {
         paginate(|last: Option<&QueuedEntry>| {
             self.queued(last.map_or(0, |last| last.number + 1), PAGE_SIZE)
         })
+    }
+
+    /// Returns the newest queued content of each file that this device has not deleted since.
+    ///
+    /// The catalog may lack such a file: it disappears with a folder that someone else removes, and
+    /// comes back as a conflict only once its entry is sent. Reads the whole outbox.
+    pub fn unsent_contents(&self) -> Result<BTreeMap<NodeId, ManifestRoot>> {
+        let mut contents = BTreeMap::new();
+        let mut deleted = HashSet::new();
+        for entry in self.entries() {
+            for step in entry?.steps {
+                if let Some(file) = step.subject()
+                    && let Some(content) = step.manifest_root()
+                {
+                    contents.insert(file, content.clone());
+                    deleted.remove(&file);
+                }
+                if let Some(file) = step.added_node() {
+                    deleted.remove(&file);
+                }
+                deleted.extend(step.removed_file());
+            }
+        }
+
+        contents.retain(|file, _| !deleted.contains(file));
+        Ok(contents)
     }
 
     /// Returns true if the file that `entry` writes has been deleted, and need not be sent.

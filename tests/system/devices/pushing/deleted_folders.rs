@@ -102,3 +102,46 @@ fn device_offline_longer_than_the_history_sends_everything() {
     };
     write_below_deleted_folders(world, true, OfflineState::Killed);
 }
+
+#[test]
+fn an_export_saves_a_paused_edit_whose_folder_someone_else_has_deleted() {
+    let Some(world) = World::new() else { return };
+    let mut client = world.server().client();
+    client.ok("MKCOL", "/dav/home/notes", &[], b"");
+    for name in ["notes/old.txt", "gone.txt"] {
+        client.ok("PUT", &format!("/dav/home/{name}"), &[], b"first");
+    }
+    let mut device = world.device();
+    assert_eq!(device.read("notes/old.txt"), device.read("gone.txt"));
+
+    world.disconnect();
+    device.write("notes/old.txt", b"changed");
+    device.write("kept.txt", b"kept");
+    device.write("gone.txt", b"deleted on this device");
+    for name in ["notes", "kept.txt", "gone.txt"] {
+        let path = device.path(name).display().to_string();
+        device.env.run(&["pause", &path], 60).ok();
+    }
+    fs::remove_file(device.path("gone.txt")).expect("the file is deleted");
+
+    client.ok("DELETE", "/dav/home/notes", &[], b"");
+    world.reconnect();
+    assert!(within(SYNC_TIMEOUT, || device.names() == ["kept.txt"]));
+
+    let data = device.env.json(&["status"], 60)["data"].clone();
+    device.process.take().expect("the device runs").stop();
+    let target = device.env.path("export");
+    let arguments = [data.as_str(), target.to_str()].map(|path| path.expect("it is a path"));
+    let export = device.env.run(&["export", arguments[0], arguments[1]], 60);
+
+    let mut rescued = Vec::new();
+    for entry in fs::read_dir(target.join("home/lost+found")).expect("files were rescued") {
+        let entry = entry.expect("the folder is listed");
+        let content = fs::read_to_string(entry.path()).expect("the file is read");
+        rescued.push(format!("{}: {content}", entry.file_name().display()));
+    }
+    rescued.sort();
+    assert_eq!(rescued, ["old (unsent).txt: changed"], "{export}");
+    assert!(target.join("home/kept.txt").exists(), "{export}");
+    world.shut_down(Vec::new());
+}
