@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT_SECS: u64 = 500;
 /// Maximum size of the toolchain file that is read in full.
 const MAX_READ_FILE_BYTES: u64 = 100 * MIB;
+/// Upper bound on what the server stores for a small published file, in its log and its index.
+const METADATA_BYTES_PER_FILE: u64 = 600;
 /// Number of files stored on the server that are read while the owner is offline.
 const OTHER_FILES: usize = 20;
 /// Size of the video that a member changes.
@@ -175,8 +177,10 @@ fn members_open_individual_files_of_a_published_toolchain() {
         "{} files of {shared_bytes} bytes took {grown_bytes} bytes on the server",
         files.len()
     );
+    // The server stores only metadata, and a toolchain's documentation has many small files.
+    let allowed_bytes = files.len() as u64 * METADATA_BYTES_PER_FILE + shared_bytes / 500;
     assert!(
-        grown_bytes < shared_bytes / 50,
+        grown_bytes < allowed_bytes,
         "{grown_bytes} bytes for {shared_bytes}"
     );
 
