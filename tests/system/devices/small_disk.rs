@@ -385,7 +385,13 @@ fn folder_sync_takes_the_space_of_the_cache_and_stops_at_the_floor() {
         output.code() == 1 && output.stdout.contains("32 MiB have to stay free"),
         "{output}"
     );
-    assert!(names(&folder).len() as u64 * MIB / 2 > ROOM * 2 / 3);
+    let synced_bytes = names(&folder).len() as u64 * MIB / 2;
+    assert!(
+        synced_bytes > ROOM * 2 / 3,
+        "only {synced_bytes} bytes were synced, and {} are free\n{output}\n{}",
+        laptop.free_bytes(),
+        laptop.world.device.log()
+    );
     assert!(laptop.free_bytes() >= FLOOR);
 
     // With nothing left to evict, files can still be read and saved.

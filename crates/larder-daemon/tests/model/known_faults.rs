@@ -133,6 +133,27 @@ const SIGNATURES: &[Signature] = &[
         invariants: &[Invariant::NoUnexpectedErrors],
         kinds: &["Split", "Hide", "phone Delete", "laptop Move"],
     },
+    Signature {
+        name: "move into an excluded folder that has left its project",
+        invariants: &[Invariant::NoUnexpectedErrors],
+        kinds: &["Hide", "phone Move", "Split", "laptop Sync", "Transfer"],
+    },
+    Signature {
+        name: "file that outlives a folder which is trashed twice",
+        invariants: &[Invariant::ReplicasAgree],
+        kinds: &["laptop Save", "Trash", "PutBack", "phone Delete", "Trash"],
+    },
+    Signature {
+        name: "undo for a linked folder that a late move has passed through",
+        invariants: &[Invariant::FolderLinksComeBack],
+        kinds: &[
+            "laptop Move",
+            "Share",
+            "phone Delete",
+            "laptop Delete",
+            "Undo",
+        ],
+    },
 ];
 
 /// Returns the name of the known fault that a shrunk history shows.
@@ -386,5 +407,55 @@ fn known_fault_the_feed_shows_the_files_of_a_moved_folder_whose_deletion_is_unse
         move_to(Client::Phone(Anna), "home/a/b", "home/c/a"),
         Operation::Laptop(Ben, LaptopEvent::Pull),
         delete(Client::Laptop(Ben), "home/c/a"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(ReplicasAgree)")]
+fn known_fault_a_laptop_shows_a_file_that_outlives_a_folder_it_has_trashed_twice() {
+    let folder = in_split(0, "a");
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        move_to(Client::Phone(Anna), &in_split(0, "b"), &folder),
+        sync(Anna),
+        save(
+            Client::Laptop(Anna),
+            &in_split(0, "a/z.txt"),
+            SaveStyle::Backup,
+        ),
+        trash(Anna, &folder),
+        Operation::Desktop(Anna, DesktopAction::PutBack(folder.clone())),
+        delete(Client::Phone(Ben), &folder),
+        trash(Anna, &folder),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(FolderLinksComeBack)")]
+fn known_fault_an_undo_revives_the_link_of_a_folder_that_a_late_move_has_passed_through() {
+    replay([
+        sync(Anna),
+        rename(Anna, "home/a", "home/c"),
+        sync(Anna),
+        rename(Anna, "home/x.txt", "home/c/x.txt"),
+        Operation::Server(Command::Share("home/c".into())),
+        delete(Client::Phone(Anna), "home/c"),
+        delete(Client::Laptop(Anna), "home/c"),
+        sync(Anna),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 5)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(NoUnexpectedErrors)")]
+fn known_fault_a_move_into_an_excluded_folder_that_has_left_gets_a_clear_error() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Hide("home/a".into())),
+        move_to(Client::Phone(Ben), "home/a/b/z.txt", "home/a/b/y.txt"),
+        move_to(Client::Phone(Ben), "home/a", "home/c"),
+        Operation::Server(Command::Split("home/c".into())),
+        sync(Anna),
+        transfer(Anna, &in_split(4, "b/y.txt"), "home/a/x.txt"),
     ]);
 }
