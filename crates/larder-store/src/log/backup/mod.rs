@@ -270,8 +270,7 @@ impl LogBackup {
 
         let mut state = self.automatic_check.lock();
         if is_primary && matches!(*state, AutomaticCheck::Unknown) {
-            let intact_at = verify::last_check(context)?.intact_at;
-            *state = AutomaticCheck::DoneAt(intact_at.unwrap_or_default());
+            *state = AutomaticCheck::DoneAt(context.last_check()?.unwrap_or_default());
         }
 
         let is_due = match *state {

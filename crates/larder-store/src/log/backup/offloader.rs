@@ -254,6 +254,18 @@ impl Offloader {
     /// object is found to be lost, the manifests may be gone too, so this returns false for every
     /// segment until a check of the backup has begun.
     fn is_in_backup(&self, number: u32) -> Result<bool> {
+        let checked = self.check_objects(number);
+        if checked.is_err() && stop::check().is_ok() {
+            // A request failed, and not because it was canceled. Mark the store as unreachable, so
+            // that other writers do not wait for the same timeout.
+            self.context.progress.lock().is_unreachable = true;
+        }
+        checked
+    }
+
+    fn check_objects(&self, number: u32) -> Result<bool> {
+        self.context.load_recorded_losses()?;
+
         let BackupContext {
             remote, progress, ..
         } = &*self.context;
@@ -275,14 +287,9 @@ impl Offloader {
         let checked = in_parallel(&objects, |(name, len)| {
             let loss = remote.objects.check(name, *len, CheckDepth::Quick)?;
             Ok(loss.map(|_| name.clone()))
-        });
-        if checked.is_err() && stop::check().is_ok() {
-            // The request failed, and not because it was canceled. Mark the store as unreachable,
-            // so that other writers do not wait for the same timeout.
-            progress.lock().is_unreachable = true;
-        }
+        })?;
 
-        let lost: Vec<String> = checked?.into_iter().flatten().collect();
+        let lost: Vec<String> = checked.into_iter().flatten().collect();
         self.context.report_loss(&lost);
         Ok(lost.is_empty())
     }

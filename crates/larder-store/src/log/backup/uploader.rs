@@ -8,7 +8,6 @@ use super::claims;
 use super::damage::Damage;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
-use super::verify::LastCheck;
 use crate::log::appender::Replica;
 use crate::log::backup_format::manifest::{
     self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
@@ -23,6 +22,7 @@ use crate::log::format::position::LogPosition;
 use crate::log::repair::repair_segment;
 use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,7 +87,20 @@ pub(super) struct Progress {
     pub is_unreachable: bool,
     /// True if an object was found to be lost since the last check of all objects began.
     pub is_check_wanted: bool,
+    /// True once the status includes the lost objects that were recorded before this start.
+    pub has_recorded_losses: bool,
     pub status: BackupStatus,
+}
+
+/// The content of the object [`LAST_CHECK`].
+#[derive(Default, Serialize, Deserialize)]
+struct LastCheck {
+    /// Identifies the data directory that made the check.
+    token: [u8; 16],
+    /// The time of the check, unless it found damage that it could not repair.
+    intact_at: Option<Timestamp>,
+    /// The names of the objects that are still missing or damaged.
+    lost_objects: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -161,17 +174,47 @@ impl BackupContext {
         self.offloads.load(Ordering::Relaxed)
     }
 
-    /// Records in the object store when all objects were last found intact, and which ones are known
-    /// to be lost. Without a time, the next start checks them again.
+    /// Records in the object store which objects are known to be lost, or else when all of them were
+    /// found intact. Without a time, the next start checks them again.
     pub(super) fn record_check(&self, intact_at: Option<Timestamp>) -> Result<()> {
+        self.load_recorded_losses()?;
         let token = self.remote.local().token;
         let lost_objects = self.progress.lock().status.lost_objects.clone();
         let record = manifest::encode(&LastCheck {
             token,
-            intact_at,
+            intact_at: intact_at.filter(|_| lost_objects.is_empty()),
             lost_objects,
         });
         self.remote.objects.put(LAST_CHECK, &record)
+    }
+
+    /// Reads the last check. A record that is lost or cannot be decoded counts as no check.
+    fn read_last_check(&self) -> Result<LastCheck> {
+        let Ok(bytes) = primaries::look_up_bytes(&self.remote.objects, LAST_CHECK)? else {
+            return Ok(LastCheck::default());
+        };
+        Ok(manifest::decode(LAST_CHECK, &bytes).unwrap_or_default())
+    }
+
+    /// Returns the time at which this data directory last found the backup intact.
+    pub(super) fn last_check(&self) -> Result<Option<Timestamp>> {
+        let check = self.read_last_check()?;
+        let is_own = check.token == self.remote.local().token;
+        Ok(check.intact_at.filter(|_| is_own))
+    }
+
+    /// Adds the objects that the last check could not repair to the status, once per start. A quick
+    /// check would not rediscover damage in the middle of an object.
+    pub(super) fn load_recorded_losses(&self) -> Result<()> {
+        if self.role() == BackupRole::Detached || self.progress.lock().has_recorded_losses {
+            return Ok(());
+        }
+
+        let lost_objects = self.read_last_check()?.lost_objects;
+        let mut progress = self.progress.lock();
+        progress.status.lost_objects.extend(lost_objects);
+        progress.has_recorded_losses = true;
+        Ok(())
     }
 
     /// Records that the object `name` is gone, although it was among the last to be stored. The

@@ -6,7 +6,6 @@ use super::draft::encode_segment_meta;
 use super::offloader::Offloader;
 use super::uploader::{BackupContext, Uploader};
 use crate::log::backup_format::manifest::{self, BackedUpSegment};
-use crate::log::backup_format::primaries::LAST_CHECK;
 use crate::log::backup_format::{
     CheckDepth, Loss, ensure_segment_header, finish_salvage, in_parallel, primaries,
 };
@@ -17,9 +16,8 @@ use crate::log::maintenance::scrub::is_data_error;
 use crate::log::record_reader::RecordReader;
 use crate::log::slot::{CHUNK, RecordLocation, Slot};
 use crate::log::stats::ScrubStats;
-use larder_core::{ChunkId, ErrorKind, Result, Timestamp, existing};
+use larder_core::{ChunkId, ErrorKind, Result, existing};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -77,14 +75,7 @@ impl Check {
     ) -> Result<Self> {
         let mut report = VerifyReport::default();
         if context.role() == BackupRole::Primary {
-            // A quick check would not rediscover damage in the middle of an object.
-            let mut lost = last_check(context)?.lost_objects;
-            context
-                .progress
-                .lock()
-                .status
-                .lost_objects
-                .append(&mut lost);
+            context.load_recorded_losses()?;
             report.repaired = uploader.lock().repair_entries()?;
         }
 
@@ -195,13 +186,7 @@ impl Check {
         }
 
         if is_primary {
-            // If damage remains, record no time, so that the next start checks the backup again.
-            let time = if report.damaged.is_empty() {
-                Some((context.backup.now)())
-            } else {
-                None
-            };
-            context.record_check(time)?;
+            context.record_check(Some((context.backup.now)()))?;
         }
         Ok(report)
     }
@@ -266,29 +251,6 @@ impl Check {
             }
         }
         Ok(lost)
-    }
-}
-
-/// The content of the object [`LAST_CHECK`].
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct LastCheck {
-    /// Identifies the data directory that made the check.
-    pub(super) token: [u8; 16],
-    /// The time of the check, unless it found damage that it could not repair.
-    pub(super) intact_at: Option<Timestamp>,
-    /// The names of the objects that are still missing or damaged.
-    pub(super) lost_objects: BTreeSet<String>,
-}
-
-/// Returns this data directory's last check. A record that is lost or cannot be decoded counts as
-/// no check, so the next one is due at once.
-pub(super) fn last_check(context: &BackupContext) -> Result<LastCheck> {
-    let Ok(bytes) = primaries::look_up_bytes(&context.remote.objects, LAST_CHECK)? else {
-        return Ok(LastCheck::default());
-    };
-    match manifest::decode::<LastCheck>(LAST_CHECK, &bytes) {
-        Ok(check) if check.token == context.remote.local().token => Ok(check),
-        _ => Ok(LastCheck::default()),
     }
 }
 

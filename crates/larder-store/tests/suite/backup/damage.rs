@@ -292,8 +292,8 @@ fn verify_repairs_damaged_and_missing_objects() {
     assert_eq!((verified.damaged.len(), verified.repaired), (0, 0));
 }
 
-#[test]
-fn damage_that_verify_could_not_repair_is_repaired_after_a_restart() {
+/// Damages the middle of an object, lets a verify fail to repair it, and restarts the store.
+fn restarted_with_unrepaired_damage() -> (Machine, Arc<LogStore>, Files) {
     let (machine, store, drive) = backed_up_drive();
     let name = &machine.objects.names("log/")[1];
     machine.objects.flip_bit_in(name, 1234);
@@ -308,6 +308,19 @@ fn damage_that_verify_could_not_repair_is_repaired_after_a_restart() {
 
     machine.objects.clear_hook();
     let store = machine.open();
+    (machine, store, drive)
+}
+
+#[test]
+fn offloading_keeps_the_only_intact_copy_after_a_restart() {
+    let (_machine, store, drive) = restarted_with_unrepaired_damage();
+    offload(&store);
+    assert_intact(&store, &drive);
+}
+
+#[test]
+fn damage_that_verify_could_not_repair_is_repaired_after_a_restart() {
+    let (machine, store, drive) = restarted_with_unrepaired_damage();
     let verified = backup(&store)
         .verify_quickly(&mut |_| ())
         .expect("the backup is verified");
