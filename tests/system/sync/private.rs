@@ -98,6 +98,8 @@ fn removing_a_device_rule_uploads_nothing() {
         )));
     };
 
+    // The process opens the folder's project only after it has reported that it is ready.
+    publish_file("first");
     device
         .env
         .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
