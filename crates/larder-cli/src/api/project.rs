@@ -184,7 +184,7 @@ impl ProjectArgs {
                 context.show_entry(&deleted, |DeletedProject { purged_at }| {
                     let until = to_local(&purged_at);
                     format!(
-                        "Deleted {project}\nYou can restore it with `larder project restore` until \
+                        "Removed {project}\nYou can restore it with `larder project restore` until \
                          {until}\n"
                     )
                 })?;
