@@ -24,6 +24,9 @@ const EVICTION_DIVISOR: u64 = 8;
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(2);
 /// The maximum time that a local write waits for an eviction on a full disk.
 const MAX_LOCAL_WAIT: Duration = Duration::from_secs(20);
+/// The maximum number of evictions that one write waits for. Other writers may keep taking the freed
+/// space.
+const MAX_EVICTIONS_PER_WRITE: u32 = 16;
 /// After an eviction that made no room, fetches fail without another one for this multiple of its
 /// duration. Otherwise, playing a film on a disk full of pins would scan the index for each chunk.
 const FUTILE_PAUSE_FACTOR: u32 = 10;
@@ -64,6 +67,8 @@ struct CapacityState {
     evictions_started: u64,
     /// The value of `evictions_started` when an eviction last finished, successful or not.
     last_finished_eviction: u64,
+    /// The number of calls to [`Capacity::report_progress`].
+    fruitful_evictions: u64,
     /// See [`FUTILE_PAUSE_FACTOR`].
     futile_until: Option<Instant>,
     is_shut_down: bool,
@@ -79,6 +84,7 @@ impl Capacity {
             block_threshold,
             evictions_started: 0,
             last_finished_eviction: 0,
+            fruitful_evictions: 0,
             futile_until: None,
             is_shut_down: false,
         };
@@ -139,6 +145,17 @@ impl Capacity {
         } else {
             Some(reason)
         }
+    }
+
+    /// Reports that the running eviction has deleted chunks or freed space, so that another eviction
+    /// may help a writer that still lacks space.
+    ///
+    /// A writer cannot tell this from the size of the log. The log grows while the next eviction moves
+    /// records, and chunks in the current segment free their space only one eviction later.
+    pub fn report_progress(&self) {
+        let mut state = self.state.lock();
+        state.fruitful_evictions += 1;
+        state.futile_until = None;
     }
 
     /// Reports a finished eviction and wakes the waiting writers.
@@ -293,7 +310,7 @@ impl CapacityStore {
 
     /// Runs `write`, which needs `len` bytes of space. If the disk is full, waits up to `max_wait`
     /// for an eviction, and retries. Other writers may take the freed space first, so a single
-    /// chunk keeps trying for as long as the log shrinks.
+    /// chunk keeps trying for as long as evictions make progress.
     fn with_eviction<T>(
         &self,
         len: u64,
@@ -301,16 +318,19 @@ impl CapacityStore {
         write: impl Fn() -> Result<T>,
     ) -> Result<T> {
         let mut result = write();
-        while result.as_ref().is_err_and(|error| error.kind().is_full())
-            && self.store.could_fit(len)?
-        {
+        for _ in 0..MAX_EVICTIONS_PER_WRITE {
+            let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
+            if !is_full || !self.store.could_fit(len)? {
+                break;
+            }
+
             let started_at = Instant::now();
             let futile_until = self.capacity.state.lock().futile_until;
             if self.is_for_fetches && futile_until.is_some_and(|until| started_at < until) {
                 break;
             }
 
-            let log_bytes = self.store.log_bytes()?;
+            let fruitful_evictions = self.capacity.state.lock().fruitful_evictions;
             let eviction = self.capacity.request_space(len);
             if !self.capacity.wait_for_eviction(eviction, max_wait) {
                 break;
@@ -321,9 +341,10 @@ impl CapacityStore {
             if result.is_ok() || len > chunker::MAX_BYTES as u64 {
                 break;
             }
-            if self.store.log_bytes()? >= log_bytes {
+            let mut state = self.capacity.state.lock();
+            if state.fruitful_evictions == fruitful_evictions {
                 let pause = FUTILE_PAUSE_FACTOR * started_at.elapsed().min(MAX_FETCH_WAIT);
-                self.capacity.state.lock().futile_until = Some(Instant::now() + pause);
+                state.futile_until = Some(Instant::now() + pause);
                 break;
             }
         }

@@ -308,6 +308,10 @@ impl EvictionTask {
             mark_protected,
             &should_continue,
         )?)?;
+        if evicted.gc.chunks > 0 || evicted.gc.freed_bytes() > 0 {
+            self.capacity.report_progress();
+        }
+
         if evicted.gc.chunks > 0 {
             for snapshot in snapshots {
                 snapshot.refetch_pinned()?;

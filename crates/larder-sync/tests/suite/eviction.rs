@@ -142,6 +142,42 @@ fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
 }
 
 #[test]
+fn a_write_on_a_full_disk_waits_for_as_long_as_evictions_make_progress() {
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let trace = Arc::new(IoTrace::default());
+    let jobs = open_mirror(
+        folder.path(),
+        log::LogSettings::default(),
+        Some(trace.clone()),
+    );
+    let capacity = Arc::new(Capacity::new(1 << 30));
+    let writes = CapacityStore::for_local_writes(jobs.store.clone(), capacity.clone());
+    trace.fail(IoOperation::Write, 0, u64::MAX, ENOSPC);
+
+    // Plays the evictor. The log keeps its size, and only the first two evictions delete chunks.
+    let evictor = std::thread::spawn({
+        let capacity = capacity.clone();
+        move || {
+            let mut evictions = 0;
+            while capacity.next_request(Duration::from_hours(1)).is_some() {
+                evictions += 1;
+                if evictions <= 2 {
+                    capacity.report_progress();
+                }
+                capacity.finish_eviction(Some(0));
+            }
+            evictions
+        }
+    });
+
+    let (id, body) = chunk(0);
+    let written = writes.put(&writes.lease(), &id, &body);
+    capacity.shut_down();
+    assert!(written.is_err_and(|error| error.kind().is_full()));
+    assert_eq!(evictor.join().expect("the evictor ends"), 3);
+}
+
+#[test]
 fn a_write_on_a_full_disk_waits_for_another_job() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let trace = Arc::new(IoTrace::default());
