@@ -7,6 +7,7 @@
 //! - `segment-list`: the segments that are expected to exist
 //! - `superblock` and `lock`
 //! - `backup-state`: the contents of the backup in an object store, if any (see [`backup`])
+//! - `backup-losses`: the objects that the backup is known to have lost, if any
 //! - `backup-fetch`: exists while a restored drive is fetching its data back
 //! - `floor`: the free space that a device leaves on its disk
 //! - `reserve`: disk space that is released when the disk is full

@@ -401,14 +401,10 @@ impl LogBackup {
         };
         let outcome = run();
 
-        let has_lost_objects = !context.progress.lock().status.lost_objects.is_empty();
-        if outcome.is_err() && has_lost_objects {
-            // Leave unfinished repairs to the automatic check, even after a restart. If the store
-            // rejects the record too, the first error says why.
-            context.progress.lock().is_check_wanted = true;
-            if context.role() == BackupRole::Primary {
-                let _ = context.record_check(None);
-            }
+        if outcome.is_err() {
+            // Leave unfinished repairs to the automatic check.
+            let mut progress = context.progress.lock();
+            progress.is_check_wanted |= !progress.status.lost_objects.is_empty();
         }
         outcome
     }

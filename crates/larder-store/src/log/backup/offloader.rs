@@ -264,8 +264,6 @@ impl Offloader {
     }
 
     fn check_objects(&self, number: u32) -> Result<bool> {
-        self.context.load_recorded_losses()?;
-
         let BackupContext {
             remote, progress, ..
         } = &*self.context;

@@ -16,6 +16,7 @@ use crate::log::maintenance::access::{Maintenance, Throttle};
 use crate::log::maintenance::compaction::COMPACT_BELOW_PERCENT;
 use larder_core::{Error, Result};
 use parking_lot::MutexGuard;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 /// The index does not say which segment holds which metadata, so an estimate assumes that each
@@ -139,7 +140,9 @@ impl Restart<'_> {
         context
             .engine
             .reserve
-            .with_reserve(|| remote.update(|local| *local = fresh.clone()))
+            .with_reserve(|| remote.update(|local| *local = fresh.clone()))?;
+        context.update_losses(BTreeSet::clear);
+        Ok(())
     }
 }
 

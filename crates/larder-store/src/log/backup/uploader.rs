@@ -9,6 +9,7 @@ use super::damage::Damage;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
 use crate::log::appender::Replica;
+use crate::log::backup_format::losses;
 use crate::log::backup_format::manifest::{
     self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
@@ -22,7 +23,6 @@ use crate::log::format::position::LogPosition;
 use crate::log::repair::repair_segment;
 use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,6 +75,8 @@ pub(super) struct BackupContext {
     pub progress: Mutex<Progress>,
     /// See [`super::LogBackup::set_trusted_clock`].
     pub trusted_clock: OnceLock<Box<dyn Fn() -> TrustedTime + Send + Sync>>,
+    /// The lost objects that are in the file. Locked while the file is written.
+    saved_losses: Mutex<BTreeSet<String>>,
 }
 
 /// The progress of the backup.
@@ -87,20 +89,7 @@ pub(super) struct Progress {
     pub is_unreachable: bool,
     /// True if an object was found to be lost since the last check of all objects began.
     pub is_check_wanted: bool,
-    /// True once the status includes the lost objects that were recorded before this start.
-    pub has_recorded_losses: bool,
     pub status: BackupStatus,
-}
-
-/// The content of the object [`LAST_CHECK`].
-#[derive(Default, Serialize, Deserialize)]
-struct LastCheck {
-    /// Identifies the data directory that made the check.
-    token: [u8; 16],
-    /// The time of the check, unless it found damage that it could not repair.
-    intact_at: Option<Timestamp>,
-    /// The names of the objects that are still missing or damaged.
-    lost_objects: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -146,14 +135,25 @@ impl BackupContext {
         backup: BackupDeps,
         tail: Option<Arc<dyn TailStore>>,
     ) -> Self {
+        let lost_objects = losses::load(&remote.disk).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the list of lost backup objects");
+            BTreeSet::new()
+        });
+        let mut progress = Progress {
+            is_check_wanted: !lost_objects.is_empty(),
+            ..Progress::default()
+        };
+        progress.status.lost_objects.clone_from(&lost_objects);
+
         let context = Self {
             engine,
             remote,
             offloads: AtomicBool::new(backup.settings.offloads),
             backup,
             tail,
-            progress: Mutex::default(),
+            progress: Mutex::new(progress),
             trusted_clock: OnceLock::new(),
+            saved_losses: Mutex::new(lost_objects),
         };
         let local = context.remote.local();
         context.update_status(&local.manifest);
@@ -174,58 +174,31 @@ impl BackupContext {
         self.offloads.load(Ordering::Relaxed)
     }
 
-    /// Records in the object store which objects are known to be lost, or else when all of them were
-    /// found intact. Without a time, the next start checks them again.
-    pub(super) fn record_check(&self, intact_at: Option<Timestamp>) -> Result<()> {
-        self.load_recorded_losses()?;
-        let token = self.remote.local().token;
-        let lost_objects = self.progress.lock().status.lost_objects.clone();
-        let record = manifest::encode(&LastCheck {
-            token,
-            intact_at: intact_at.filter(|_| lost_objects.is_empty()),
-            lost_objects,
-        });
+    /// Records in the object store that all objects have just been found intact.
+    pub(super) fn record_check(&self) -> Result<()> {
+        let record = manifest::encode(&(self.remote.local().token, (self.backup.now)()));
         self.remote.objects.put(LAST_CHECK, &record)
-    }
-
-    /// Reads the last check. A record that is lost or cannot be decoded counts as no check.
-    fn read_last_check(&self) -> Result<LastCheck> {
-        let Ok(bytes) = primaries::look_up_bytes(&self.remote.objects, LAST_CHECK)? else {
-            return Ok(LastCheck::default());
-        };
-        Ok(manifest::decode(LAST_CHECK, &bytes).unwrap_or_default())
     }
 
     /// Returns the time at which this data directory last found the backup intact.
     pub(super) fn last_check(&self) -> Result<Option<Timestamp>> {
-        let check = self.read_last_check()?;
-        let is_own = check.token == self.remote.local().token;
-        Ok(check.intact_at.filter(|_| is_own))
-    }
-
-    /// Adds the objects that the last check could not repair to the status, once per start. A quick
-    /// check would not rediscover damage in the middle of an object.
-    pub(super) fn load_recorded_losses(&self) -> Result<()> {
-        if self.role() == BackupRole::Detached || self.progress.lock().has_recorded_losses {
-            return Ok(());
+        let Ok(bytes) = primaries::look_up_bytes(&self.remote.objects, LAST_CHECK)? else {
+            return Ok(None);
+        };
+        match manifest::decode::<([u8; 16], Timestamp)>(LAST_CHECK, &bytes) {
+            Ok((token, time)) if token == self.remote.local().token => Ok(Some(time)),
+            _ => Ok(None),
         }
-
-        let lost_objects = self.read_last_check()?.lost_objects;
-        let mut progress = self.progress.lock();
-        progress.status.lost_objects.extend(lost_objects);
-        progress.has_recorded_losses = true;
-        Ok(())
     }
 
-    /// Records that the object `name` is gone, although it was among the last to be stored. The
-    /// backup has then gone back in time, and lacks any number of other objects.
-    fn report_rollback(&self, name: String) -> Result<()> {
-        self.report_loss(&[name]);
-        self.record_check(None)
+    /// Changes the list of lost objects, without requesting a check.
+    pub(super) fn update_losses(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
+        change(&mut self.progress.lock().status.lost_objects);
+        self.save_losses();
     }
 
-    /// Records that the objects in `names` are missing or damaged, and requests a check of all
-    /// objects.
+    /// Records that the objects in `names` are missing or damaged. If that is news, requests a check
+    /// of all objects: the backup may have been emptied, or have gone back in time.
     pub(super) fn report_loss(&self, names: &[String]) {
         let mut progress = self.progress.lock();
         for name in names {
@@ -234,6 +207,24 @@ impl BackupContext {
                 tracing::warn!(name, "backup object missing or damaged");
                 progress.is_check_wanted = true;
             }
+        }
+        drop(progress);
+        self.save_losses();
+    }
+
+    /// Saves the list of lost objects if it has changed. A failing disk must not hold up the repair of
+    /// the backup, so an error is only logged, and the next call tries again.
+    fn save_losses(&self) {
+        let mut saved = self.saved_losses.lock();
+        let names = self.progress.lock().status.lost_objects.clone();
+        if names == *saved {
+            return;
+        }
+
+        let save = || losses::save(&self.remote.disk, &names);
+        match self.engine.reserve.with_reserve(save) {
+            Ok(()) => *saved = names,
+            Err(error) => tracing::warn!(%error, "cannot save the list of lost backup objects"),
         }
     }
 
@@ -359,12 +350,15 @@ impl Uploader {
         self.reset_progress(u32::MAX);
     }
 
-    /// Forgets everything that this process knows about the object store, as if it had just started.
+    /// Forgets what this process knows about the object store, as if it had just started.
     pub(super) fn reset(&mut self) {
         *self = Self::new(self.context.clone());
         self.reset_progress(0);
         self.context
             .update_status(&self.context.remote.local().manifest);
+
+        let mut progress = self.context.progress.lock();
+        progress.is_check_wanted = !progress.status.lost_objects.is_empty();
     }
 
     fn reset_progress(&self, removable_before: u32) {
@@ -383,7 +377,11 @@ impl Uploader {
             .store(removable_before, Ordering::Release);
         remote.lacks_room.store(false, Ordering::Relaxed);
         engine.is_behind_backup.store(false, Ordering::Relaxed);
-        *progress.lock() = Progress::default();
+
+        // The backup may yet continue, so its lost objects stay listed.
+        let mut progress = progress.lock();
+        let before = std::mem::take(&mut *progress);
+        progress.status.lost_objects = before.status.lost_objects;
     }
 
     /// Deletes every object of the backup that this process knows of.
@@ -443,6 +441,7 @@ impl Uploader {
     /// Stops uploading, because the store has detached from its backup.
     pub(super) fn detach(&mut self) {
         self.reset_progress(u32::MAX);
+        self.context.update_losses(BTreeSet::clear);
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
 
@@ -743,7 +742,7 @@ impl Uploader {
         self.last_entry = None;
         if is_older {
             self.check_own_marker()?;
-            context.report_rollback(own_entry)?;
+            context.report_loss(&[own_entry]);
         }
         Ok(())
     }
@@ -889,7 +888,7 @@ impl Uploader {
 
         // Write nothing to a store that now belongs to another drive.
         self.check_own_marker()?;
-        self.context.report_rollback(name)?;
+        self.context.report_loss(&[name]);
         self.last_entry = None;
         self.needs_full_manifest = true;
         Ok(())

@@ -75,7 +75,6 @@ impl Check {
     ) -> Result<Self> {
         let mut report = VerifyReport::default();
         if context.role() == BackupRole::Primary {
-            context.load_recorded_losses()?;
             report.repaired = uploader.lock().repair_entries()?;
         }
 
@@ -132,6 +131,7 @@ impl Check {
                     self.lost_parts.push(LostPart::new(number, part, *loss));
                 }
             }
+            context.update_losses(|known| known.retain(|name| !repaired.contains(name)));
             self.report.repaired += repaired.len() as u64;
             self.report
                 .damaged
@@ -179,14 +179,13 @@ impl Check {
         }
 
         report.damaged.sort();
-        {
-            let lost_objects = &mut context.progress.lock().status.lost_objects;
-            lost_objects.retain(|name| !self.suspects.contains(name));
-            lost_objects.extend(report.damaged.iter().cloned());
-        }
+        context.update_losses(|lost| {
+            lost.retain(|name| !self.suspects.contains(name));
+            lost.extend(report.damaged.iter().cloned());
+        });
 
-        if is_primary {
-            context.record_check(Some((context.backup.now)()))?;
+        if is_primary && report.damaged.is_empty() {
+            context.record_check()?;
         }
         Ok(report)
     }
@@ -240,15 +239,12 @@ impl Check {
             self.report.objects += 1;
             self.report.bytes += len;
             if let Some(loss) = loss {
-                context
-                    .progress
-                    .lock()
-                    .status
-                    .lost_objects
-                    .insert(name.clone());
                 self.suspects.insert(name.clone());
                 lost.insert(name, loss);
             }
+        }
+        if !lost.is_empty() {
+            context.update_losses(|known| known.extend(lost.keys().cloned()));
         }
         Ok(lost)
     }

@@ -7,6 +7,7 @@
 mod backends;
 mod encrypted;
 pub(crate) mod local;
+pub(crate) mod losses;
 pub(crate) mod manifest;
 pub(crate) mod primaries;
 mod upload_signal;

@@ -6,12 +6,13 @@ use crate::log::fixture::{corrupt_index, flip_bit, noise};
 use larder_core::{Error, ErrorKind, PartCipher};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
-use larder_store::log::backup::RestoreMode;
+use larder_store::log::backup::{AcceptedLoss, RestoreMode};
 use larder_testkit::objects::Method;
 use larder_testkit::{Random, mutate, rounds, scaled};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Returns a drive with several segments, fully checkpointed and backed up.
 fn backed_up_drive() -> (Machine, Arc<LogStore>, Files) {
@@ -292,14 +293,27 @@ fn verify_repairs_damaged_and_missing_objects() {
     assert_eq!((verified.damaged.len(), verified.repaired), (0, 0));
 }
 
-/// Damages the middle of an object, lets a verify fail to repair it, and restarts the store.
+/// Damages the middle of an object, lets a verify find that while the backup rejects all writes, and
+/// restarts the store.
 fn restarted_with_unrepaired_damage() -> (Machine, Arc<LogStore>, Files) {
     let (machine, store, drive) = backed_up_drive();
+    backup(&store)
+        .verify(&mut |_| ())
+        .expect("the intact backup is verified");
+
     let name = &machine.objects.names("log/")[1];
     machine.objects.flip_bit_in(name, 1234);
-    machine.objects.set_hook(|method, name| match method {
-        Method::Put if name.contains("log/") => Err(Error::unavailable("the upload fails")),
-        _ => Ok(()),
+    let is_failing = AtomicBool::new(false);
+    machine.objects.set_hook(move |method, name| {
+        if method != Method::Put {
+            return Ok(());
+        }
+        // The check stores a few small objects before it gets to the repair.
+        is_failing.fetch_or(name.contains("log/"), Ordering::Relaxed);
+        if is_failing.load(Ordering::Relaxed) {
+            return Err(Error::unavailable("the upload fails"));
+        }
+        Ok(())
     });
     backup(&store)
         .verify(&mut |_| ())
@@ -326,6 +340,31 @@ fn damage_that_verify_could_not_repair_is_repaired_after_a_restart() {
         .expect("the backup is verified");
     assert_eq!((verified.damaged.len(), verified.repaired), (0, 1));
     assert_eq!(machine.backed_up_files(), drive);
+
+    drop(store);
+    assert!(backup(&machine.open()).status().lost_objects.is_empty());
+}
+
+#[test]
+fn known_damage_is_reported_and_repaired_unasked_after_a_restart() {
+    let (machine, store, drive) = restarted_with_unrepaired_damage();
+    let lost_count = || backup(&store).status().lost_objects.len();
+    assert_eq!(lost_count(), 1);
+
+    // Each tick checks at least one segment.
+    for _ in machine.objects.names("log/") {
+        backup(&store).tick().expect("the backup runs");
+    }
+    assert_eq!(lost_count(), 0);
+    assert_eq!(machine.backed_up_files(), drive);
+}
+
+#[test]
+fn an_abandoned_restart_of_the_backup_does_not_forget_known_damage() {
+    let (_machine, store, _drive) = restarted_with_unrepaired_damage();
+    let restart = backup(&store).begin_restart(AcceptedLoss::Nothing, &mut |_| ());
+    drop(restart.expect("the restart begins"));
+    assert_eq!(backup(&store).status().lost_objects.len(), 1);
 }
 
 #[test]
