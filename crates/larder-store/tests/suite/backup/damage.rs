@@ -293,8 +293,8 @@ fn verify_repairs_damaged_and_missing_objects() {
     assert_eq!((verified.damaged.len(), verified.repaired), (0, 0));
 }
 
-/// Damages the middle of an object, lets a verify find that while the backup rejects all writes, and
-/// restarts the store.
+/// Damages the middle of an object, lets a verify find that, and restarts the store. The backup rejects
+/// the repair and every write after it.
 fn restarted_with_unrepaired_damage() -> (Machine, Arc<LogStore>, Files) {
     let (machine, store, drive) = backed_up_drive();
     backup(&store)
