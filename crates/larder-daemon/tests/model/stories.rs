@@ -1398,3 +1398,17 @@ fn a_paused_edit_can_be_exported_after_its_folder_and_its_project_are_gone() {
         Operation::Server(Command::RestoreServer),
     ]);
 }
+
+#[test]
+fn a_save_of_a_deleted_file_returns_to_its_folder_although_that_is_shared_by_then() {
+    let laptop = Client::Laptop(Anna);
+    replay([
+        sync(Anna),
+        Operation::Open(laptop, "home/a/b/z.txt".into()),
+        delete(Client::Phone(Ben), "home/a/b"),
+        sync(Anna),
+        move_to(Client::Phone(Ben), "home/a", "home/b"),
+        Operation::SaveOpen(laptop),
+        Operation::Server(Command::Share("home/b".into())),
+    ]);
+}

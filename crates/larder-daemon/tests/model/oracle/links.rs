@@ -179,9 +179,7 @@ impl Links {
             && let Edit::Save(to, _) | Edit::Move(_, to) | Edit::Copy(_, to) = edit
             && let Some(content) = after.files.get(to)
         {
-            for folder in after.folders_above(to) {
-                self.unsent.insert((client, folder.clone(), *content));
-            }
+            self.wrote_unsent(client, *content, after.folders_above(to));
         }
 
         match edit {
@@ -193,6 +191,18 @@ impl Links {
                 self.copied.insert(before.files[from]);
             }
             _ => {}
+        }
+    }
+
+    /// Records that a laptop has put `content` below `folders`, and has not sent it yet.
+    pub fn wrote_unsent<'a>(
+        &mut self,
+        client: Client,
+        content: Content,
+        folders: impl IntoIterator<Item = &'a FolderId>,
+    ) {
+        for folder in folders {
+            self.unsent.insert((client, folder.clone(), content));
         }
     }
 

@@ -4,7 +4,7 @@ use super::World;
 use super::errors::Attempt;
 use crate::operation::{Client, Edit, SaveStyle};
 use crate::oracle::{Checked, Invariant};
-use crate::tree::{Content, FILE_BYTES, moved};
+use crate::tree::{Content, FILE_BYTES, FolderId, moved};
 use larder_drive::Handle;
 use std::fs::File;
 
@@ -12,6 +12,8 @@ use std::fs::File;
 pub struct Document {
     /// The path that the client's user knows the file by.
     pub path: String,
+    /// The folders above the file when it was opened.
+    folders: Vec<FolderId>,
     content: Content,
     descriptor: Descriptor,
 }
@@ -50,11 +52,11 @@ impl World {
             }
         };
 
-        let path = path.to_owned();
         self.documents.insert(
             client,
             Document {
-                path,
+                path: path.to_owned(),
+                folders: view.folders_above(path).cloned().collect(),
                 content,
                 descriptor,
             },
@@ -69,6 +71,7 @@ impl World {
         };
         let Document {
             path,
+            folders,
             content,
             descriptor,
         } = document;
@@ -97,6 +100,10 @@ impl World {
         let edit = Edit::Save(path, SaveStyle::InPlace);
         self.links
             .edited(client, &edit, &before, &self.views[&client]);
+        // If someone else has deleted the file, the laptop shows it again only after it is sent.
+        if matches!(client, Client::Laptop(_)) && self.views[&client].count(new) == 0 {
+            self.links.wrote_unsent(client, new, &folders);
+        }
         self.observe_shared_folders();
         Ok(true)
     }
