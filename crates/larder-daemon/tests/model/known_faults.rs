@@ -154,6 +154,16 @@ const SIGNATURES: &[Signature] = &[
             "Undo",
         ],
     },
+    Signature {
+        name: "undo of a move that arrived as a copy, after a purge",
+        invariants: &[Invariant::UndoKeepsOthersWork],
+        kinds: &["folder Move", "folder Sync", "Purge", "Undo"],
+    },
+    Signature {
+        name: "restore from the trash of a deleted folder in which a file was moved",
+        invariants: &[Invariant::ReplicasAgree],
+        kinds: &["phone Delete", "laptop Move", "Trash", "Sync", "PutBack"],
+    },
 ];
 
 /// Returns the name of the known fault that a shrunk history shows.
@@ -457,5 +467,32 @@ fn known_fault_a_move_into_an_excluded_folder_that_has_left_gets_a_clear_error()
         Operation::Server(Command::Split("home/c".into())),
         sync(Anna),
         transfer(Anna, &in_split(4, "b/y.txt"), "home/a/x.txt"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(UndoKeepsOthersWork)")]
+fn known_fault_an_undo_keeps_a_copy_whose_original_has_been_purged() {
+    replay([
+        Operation::Sync(Client::Folder(Ben)),
+        save(Client::Phone(Ben), "home/x.txt", SaveStyle::Backup),
+        move_to(Client::Folder(Ben), "home/a/x.txt", "home/x.txt"),
+        Operation::Sync(Client::Folder(Ben)),
+        Operation::Server(Command::Purge("home".into())),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 2)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(ReplicasAgree)")]
+fn known_fault_a_folder_from_the_trash_shows_a_file_whose_move_was_rejected() {
+    replay([
+        sync(Ben),
+        delete(Client::Phone(Ben), "home/a"),
+        move_to(Client::Phone(Ben), "home/x.txt", "home/c/y.txt"),
+        rename(Ben, "home/a/x.txt", "home/a/b/y.txt"),
+        trash(Ben, "home/a"),
+        sync(Ben),
+        Operation::Desktop(Ben, DesktopAction::PutBack("home/a".into())),
     ]);
 }
