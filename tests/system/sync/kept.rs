@@ -29,6 +29,13 @@ impl Device {
     fn problem(&self) -> Value {
         self.env.json(&["status"], TIMEOUT_SECS)["device_problems"][0]["code"].clone()
     }
+
+    /// Waits for a conflict, and for the end of its run. A conflict is listed before it has a copy.
+    fn wait_for_conflict(&self) {
+        assert!(eventually(|| self.problem() == "conflict"));
+        let line = || self.larder(&["status", "--line"]).stdout;
+        assert!(eventually(|| line() == "conflict\n"), "{}", line());
+    }
 }
 
 fn has(server: &Server, name: &str) -> bool {
@@ -183,7 +190,7 @@ fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
         device.write(name, "device");
     }
     device.sync(&["--keep"]);
-    assert!(eventually(|| device.problem() == "conflict"));
+    device.wait_for_conflict();
     for command in [
         &["status"][..],
         &["status", text(&device.path(""))],
@@ -193,9 +200,6 @@ fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
         let summary = "folder/a has an unresolved conflict between admin";
         assert!(output.stdout.contains(summary), "{output}");
     }
-    // The conflict is listed before the run that made it has ended.
-    let line = || device.larder(&["status", "--line"]).stdout;
-    assert!(eventually(|| line() == "conflict\n"), "{}", line());
 
     let reported = || {
         let listed = server.client().ok("GET", "/api/devices", &[], b"");
@@ -252,7 +256,7 @@ fn a_conflict_whose_copy_is_ignored_is_a_problem_until_the_copy_is_removed() {
     device.write("a", "device");
 
     device.sync(&["--keep"]);
-    assert!(eventually(|| device.problem() == "conflict"));
+    device.wait_for_conflict();
 
     let listed = device.env.json(&["conflicts"], TIMEOUT_SECS);
     let copy = listed[0]["copy"].as_str().expect("there is a copy");
