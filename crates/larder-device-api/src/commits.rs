@@ -157,7 +157,13 @@ fn apply_entries(
             break;
         }
 
-        let count = shared_count(rest, max_count);
+        // After a lost response, halving would split the new entries that follow the replayed ones.
+        let mut count = shared_count(rest, max_count);
+        let replayed_count = count_replayed(drive, &rest[..count]);
+        if replayed_count > 0 {
+            count = replayed_count;
+        }
+
         let (batch, remaining) = rest.split_at(count);
         if count > 1 && !touched.has_room_for(drive, batch) {
             // The response would be too large or its size is unknown, so try fewer entries.
@@ -221,6 +227,13 @@ fn apply_entries(
         changes,
         cursor,
     })
+}
+
+/// Counts the leading entries that are known to have been applied. [`commit`] reports any error.
+fn count_replayed(drive: &Drive, entries: &[OutboxEntry]) -> usize {
+    let is_applied =
+        |entry: &&OutboxEntry| drive.catalog().is_applied(entry.op_id).unwrap_or(false);
+    entries.iter().take_while(is_applied).count()
 }
 
 /// Returns the conflicts among the entries from index `first` on, as far as they fit in

@@ -52,21 +52,24 @@ fn existing_count(world: &World) -> usize {
         .map_or(0, |entries| entries.len())
 }
 
-#[test]
-fn many_new_nodes_share_few_commits() {
-    let (world, ed) = world();
+/// Sends `entries`, and returns the number of commits that applied them.
+fn count_commits(world: &World, device: &str, entries: &[OutboxEntry]) -> usize {
     let commits = Arc::new(AtomicUsize::new(0));
     let counted = commits.clone();
     let count = move |_: &CommitEvent<'_>| {
         counted.fetch_add(1, Ordering::Relaxed);
     };
     let _subscription = world.drive.subscribers().subscribe(Box::new(count), None);
+    push_ok(world, device, entries);
+    commits.load(Ordering::Relaxed)
+}
+
+#[test]
+fn many_new_nodes_share_few_commits() {
+    let (world, ed) = world();
     let entries = creations(150);
-    push_ok(&world, &ed, &entries);
-    assert_eq!(
-        (existing_count(&world), commits.load(Ordering::Relaxed)),
-        (150, 1)
-    );
+    let commits = count_commits(&world, &ed, &entries);
+    assert_eq!((existing_count(&world), commits), (150, 1));
 
     let end = world.feed_end();
     push_ok(&world, &ed, &entries);
@@ -74,12 +77,12 @@ fn many_new_nodes_share_few_commits() {
 }
 
 #[test]
-fn partially_applied_batch_is_completed_exactly_once() {
+fn the_rest_of_a_partially_applied_batch_shares_one_commit() {
     let (world, ed) = world();
     let entries = creations(40);
     push_ok(&world, &ed, &entries[..10]);
-    push_ok(&world, &ed, &entries);
-    assert_eq!(existing_count(&world), 40);
+    let commits = count_commits(&world, &ed, &entries);
+    assert_eq!((existing_count(&world), commits), (40, 1));
 }
 
 /// Runs `act` just before a catalog commit, after letting `commits_to_skip` commits through.
