@@ -47,7 +47,7 @@ pub enum PushEvent<'a> {
     /// All entries of the cut have been claimed, that is, taken from the outbox for sending.
     /// Carries the sequence number of the first entry after the cut.
     Claimed(u64),
-    /// The cut's entries are no longer claimed, because their chunks could not be uploaded.
+    /// Entries of the cut are no longer claimed, because the server lacks their chunks.
     Reopened,
     /// The changes in these folders are being sent [ahead of the cut](crate::overtaking).
     Overtaking(&'a [NodeId]),

@@ -272,6 +272,23 @@ impl ChunkUploader {
         }
     }
 
+    /// Asks the server whether it lacks a chunk of the entry's files. A manifest that cannot be read
+    /// counts as missing, because it cannot be uploaded.
+    pub(super) fn is_any_chunk_missing(&self, entry: &QueuedEntry) -> Result<bool> {
+        for manifest_root in entry.manifest_roots() {
+            let Ok(chunks) = self.chunks_of(manifest_root, false) else {
+                return Ok(true);
+            };
+            let ids: Vec<ChunkId> = chunks.into_iter().map(|(id, _)| id).collect();
+            for batch in ids.chunks(MAX_MISSING_QUERY_IDS) {
+                if !self.origin.missing(batch)?.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the hosting record if this device hosts the content, in which case the server does
     /// not need the chunks.
     fn hosted_content(&self, manifest_root: &ManifestRoot) -> Result<Option<HostedContent>> {

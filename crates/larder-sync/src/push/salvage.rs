@@ -30,7 +30,7 @@ const MAX_SOURCES: usize = 16;
 
 impl Uploader {
     /// Sends an entry without uploading its chunks. With `may_be_hosted`, the server does not
-    /// require the chunks of content that another device hosts, such as a copy of a published file.
+    /// require the chunks of content that a device hosts, such as a copy of a published file.
     ///
     /// Returns false if the server did not apply the entry because it needs chunks. Returns true if
     /// the entry was applied, or was rejected for another reason and handled accordingly.
@@ -55,20 +55,19 @@ impl Uploader {
             return Ok(true);
         };
 
-        let response = if may_be_hosted {
-            self.mirror
-                .push_entries(slice::from_ref(&entry), may_be_hosted)?
-        } else {
-            self.mirror.push(slice::from_ref(&entry))?
-        };
+        let response = self
+            .mirror
+            .push_entries(slice::from_ref(&entry), may_be_hosted)?;
         match response.rejected {
             None => {
                 self.on_acknowledged(slice::from_ref(&entry));
                 Ok(true)
             }
             // Reopen the entry, so that a later write can replace the content that lacks chunks.
+            // That moves the entry to the end of the outbox, so the cut has to be claimed again.
             Some((PushRejection::MissingChunks(_), _)) => {
                 self.mirror.reopen(slice::from_ref(&entry))?;
+                self.report(PushEvent::Reopened);
                 Ok(false)
             }
             Some((PushRejection::Failed(error, step), changes)) => {

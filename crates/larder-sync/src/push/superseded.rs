@@ -4,6 +4,9 @@
 //! restart that means every entry. An entry with superseded content is therefore first sent without
 //! its chunks. If the server has not applied the entry yet, it rejects the entry, and the later
 //! changes can be coalesced into it after all.
+//!
+//! Such a *probe* is only sent if the server lacks some of the chunks. Otherwise, the server would
+//! apply the entry ahead of the rest of its cut, for example a journal without its database.
 
 use super::batch::Batch;
 use super::uploader::Uploader;
@@ -20,6 +23,7 @@ impl Uploader {
     /// Sends entries of `batch` that have superseded content, without their chunks. Returns true if
     /// that changed the outbox, in which case the batch must be selected again.
     pub(super) fn probe_superseded(&mut self, batch: &mut Batch) -> Result<bool> {
+        let mut has_reopened_any = false;
         let mut has_blocked_deletion = false;
         for entry in &batch.entries {
             if !self.is_superseded(entry)? {
@@ -29,14 +33,18 @@ impl Uploader {
                 has_blocked_deletion |= self.mirror.store.is_abandoned(entry)?;
                 continue;
             }
+            if !self.chunk_upload.is_any_chunk_missing(entry)? {
+                continue;
+            }
+
             let is_handled = self.push_without_chunks(entry, false)?;
             if is_handled {
                 return Ok(true);
             }
-            let is_reopened = self.mirror.claimed(entry.number)?.is_none();
-            if is_reopened {
-                return Ok(true);
-            }
+            has_reopened_any |= self.mirror.claimed(entry.number)?.is_none();
+        }
+        if has_reopened_any {
+            return Ok(true);
         }
 
         // For example, `rm -r` has deleted a new folder. The server needs the folder before it can
@@ -56,6 +64,7 @@ impl Uploader {
                 && !self.schedule.is_deferred(&entry)
                 && self.is_superseded(&entry)?
                 && !self.mirror.is_blocked(&entry)?
+                && self.chunk_upload.is_any_chunk_missing(&entry)?
             {
                 self.push_without_chunks(&entry, false)?;
             }
@@ -81,7 +90,7 @@ impl Uploader {
             return Ok(false);
         }
 
-        // A version is uploaded in any case, and must not arrive ahead of the rest of its cut.
+        // A version is uploaded in any case.
         if self.mirror.store.is_version(entry.number)? {
             return Ok(false);
         }

@@ -342,7 +342,7 @@ impl Uploader {
             batch.keep_leading_additions();
         }
 
-        // A probe of a half-uploaded cut could apply one of its entries ahead of the others.
+        // A probe restarts the cut, so a large file that keeps changing would never be complete.
         let has_outbox_changed = !is_resuming && self.probe_superseded(&mut batch)?;
         if has_outbox_changed {
             return Ok(StepOutcome::Skipped);
