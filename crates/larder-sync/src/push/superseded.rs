@@ -11,7 +11,7 @@
 use super::batch::Batch;
 use super::uploader::Uploader;
 use larder_core::{DAY_NS, QueuedEntry, Result, existing};
-use larder_store::catalog::OutboxStep;
+use larder_store::catalog::{HostedContent, OutboxStep};
 
 /// Content smaller than this is simply uploaded, which costs about as much as the extra request.
 const MIN_PROBE_BYTES: u64 = 64 << 10;
@@ -81,7 +81,12 @@ impl Uploader {
         let (Some(id), Some(manifest_root)) = (step.subject(), step.manifest_root()) else {
             return Ok(false);
         };
-        if manifest_root.size_bytes < MIN_PROBE_BYTES && !self.mirror.store.is_abandoned(entry)? {
+
+        // Hosted content is not uploaded. And because the server never has its chunks, a rejected
+        // probe would not show that the server's file is still the older version.
+        let is_hosted = HostedContent::read(self.mirror.local(), manifest_root)?.is_some();
+        let is_cheap = is_hosted || manifest_root.size_bytes < MIN_PROBE_BYTES;
+        if is_cheap && !self.mirror.store.is_abandoned(entry)? {
             return Ok(false);
         }
 

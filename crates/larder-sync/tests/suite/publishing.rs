@@ -21,6 +21,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Much longer than scanning a few files should take.
@@ -156,6 +157,33 @@ fn changes_that_a_scan_finds_after_a_new_login_are_held() -> larder_core::Result
         assert_eq!(held.map(|held| held.deleted), deleted.map(|_| 1));
         assert_eq!(mirror.discard_held().is_err(), deleted.is_some());
     }
+    Ok(())
+}
+
+#[test]
+fn a_file_that_changes_after_a_lost_request_stays_in_its_cut() -> larder_core::Result<()> {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
+    let server = Server::new();
+    server.stores_chunks.store(true, Ordering::Relaxed);
+    let device = Device::new(&server, &Arc::default());
+    let publish_film = |size_bytes| {
+        fs::write(dir.join("film"), vec![1; size_bytes]).expect("the file is written");
+        assert_eq!(publish(&device, &dir, None), None);
+    };
+
+    create_dir_with(&dir, &["index"]);
+    publish_film(100_000);
+    assert!(!device.deps.mirror.claim_from(0, 99)?.is_empty());
+    publish_film(100_001);
+
+    let commits = Arc::new(AtomicUsize::new(0));
+    let counter = commits.clone();
+    *server.on_commit.lock() = Some(Box::new(move |_| {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }));
+    device.push();
+    assert_eq!(commits.load(Ordering::Relaxed), 1);
     Ok(())
 }
 
