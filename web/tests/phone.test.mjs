@@ -91,6 +91,16 @@ function storedBy(page) {
   });
 }
 
+/** Returns a function that stops the service worker which is active now, as Chromium does once it is idle. */
+async function workerStopper(page) {
+  const session = await page.context().newCDPSession(page);
+  const { promise: listed, resolve } = Promise.withResolvers();
+  session.on("ServiceWorker.workerVersionUpdated", ({ versions }) => versions[0] && resolve(versions[0]));
+  await session.send("ServiceWorker.enable");
+  const { versionId } = await listed;
+  return () => session.send("ServiceWorker.stopWorker", { versionId });
+}
+
 /** Returns the start of a JPEG file with the given capture time, in the time zone +02:00. */
 function photo(time) {
   const tag = (id, type, count, value) => [id >> 8, id & 255, 0, type, 0, 0, 0, count, 0, 0, 0, value];
@@ -274,6 +284,7 @@ test("after an upgrade, the next navigation loads the new app and removes the ol
   await server.send("MKCOL", "/dav/home/Later");
   const page = await install();
   await expect(page.getByRole("link", { name: "Later" })).toBeVisible();
+  const stopOldWorker = await workerStopper(page);
   const looked = page.waitForResponse(reverseProxy.at("localhost"));
   reverseProxy.isUpgraded = true;
   reverseProxy.cut();
@@ -283,6 +294,10 @@ test("after an upgrade, the next navigation loads the new app and removes the ol
   await expect(page.getByRole("heading", { level: 1, name: "Later" })).toBeVisible();
   const scripts = async () => (await storedBy(page)).app.filter((path) => /index-.*js$/.test(path));
   await page.evaluate(async () => void (await (await navigator.serviceWorker.ready).update()));
-  await expect.poll(scripts).toEqual([expect.stringMatching(/\.next\.js$/)]);
+  await expect(async () => {
+    // If a request restarts the old worker during the switch, Chromium keeps it for up to five minutes.
+    await stopOldWorker();
+    expect(await scripts()).toEqual([expect.stringMatching(/\.next\.js$/)]);
+  }).toPass();
   expectNoFaults(page, { except: /net::ERR_|WebSocket connection/ });
 });
