@@ -9,9 +9,10 @@ use crate::server::Server;
 use crate::tree::{
     Content, FolderId, Tree, file_name, in_project, is_within, overlap, parent, project,
 };
-use larder_core::{ErrorKind, Name, NodeId, ProjectNumber, Result};
+use larder_core::{ErrorKind, Name, NodeId, ProjectNumber, Result, existing};
 use larder_device_proto::Origin;
 use larder_drive::desktop_trash::{Trash, TrashItem};
+use larder_drive::fetch::FetchCommand;
 use larder_drive::{Handle, MoveRequest, Placement};
 use larder_policy::NetworkMode;
 use larder_store::Capacity;
@@ -364,6 +365,12 @@ impl Laptop {
             let uploads = &replica.uploader.uploads;
             was_paused |= !uploads.paused_nodes()?.is_empty();
             uploads.resume(NodeId::ROOT)?;
+
+            if self.is_online()
+                && let Some(fetcher) = replica.deps.drive.fetcher()
+            {
+                existing(fetcher.command(FetchCommand::Resume, NodeId::ROOT))?;
+            }
         }
         Ok(was_paused)
     }

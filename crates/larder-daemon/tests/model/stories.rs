@@ -1412,3 +1412,19 @@ fn a_save_of_a_deleted_file_returns_to_its_folder_although_that_is_shared_by_the
         Operation::Server(Command::Share("home/b".into())),
     ]);
 }
+
+#[test]
+fn a_pin_gets_a_newer_version_that_arrived_while_its_folder_was_paused() {
+    let file = "home/a/x.txt";
+    replay([
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/a/y.txt".into())),
+        write(Ben, file),
+        save(Client::Phone(Ben), file, SaveStyle::Replace),
+        Operation::Laptop(Ben, LaptopEvent::ClearRules),
+        Operation::Laptop(Ben, LaptopEvent::Pause("home/a".into())),
+        sync(Ben),
+        // This also resumes the folder.
+        Operation::Laptop(Ben, LaptopEvent::Pin(file.into())),
+    ]);
+}
