@@ -6,7 +6,7 @@ use crate::operation::User::{Anna, Ben};
 use crate::operation::{
     Client, Command, DesktopAction, Edit, Fullness, LaptopEvent, Operation, SaveStyle, Step, User,
 };
-use crate::tree::project;
+use crate::tree::{Content, project};
 use larder_testkit::{Random, rounds};
 
 /// Runs `operations` after both laptops have synced, and prints the story.
@@ -1427,4 +1427,20 @@ fn a_pin_gets_a_newer_version_that_arrived_while_its_folder_was_paused() {
         // This also resumes the folder.
         Operation::Laptop(Ben, LaptopEvent::Pin(file.into())),
     ]);
+}
+
+#[test]
+fn an_undo_can_be_undone_after_its_file_has_been_to_another_project() {
+    let (file, away) = ("home/x.txt", in_split(0, "b/x.txt"));
+    let history = tell_from_start([
+        Operation::Server(Command::Split("home/a".into())),
+        save(Client::Phone(Anna), file, SaveStyle::InPlace),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
+        Operation::Server(Command::Move(file.into(), away.clone())),
+        Operation::Server(Command::Move(away, file.into())),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 2)),
+    ]);
+
+    let tree = history.outcome.expect("no invariant is violated");
+    assert_eq!(tree.files[file], Content::Written(FIRST_STEP + 1));
 }

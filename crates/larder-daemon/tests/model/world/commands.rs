@@ -152,7 +152,7 @@ impl World {
 
             let mut trees = self.past.range(first_step..).map(|(_, (_, tree))| tree);
             let is_older = trees.all(|tree| tree.files.get(path) == Some(content));
-            if (is_older && !self.was_made_in(project, *content, since))
+            if (is_older && !self.has_appeared_in(project, *content, since))
                 || !is_within(path, project)
             {
                 Invariant::RequestsDoWhatTheySay.check(self.tree.count(*content) > 0, || {
@@ -163,16 +163,12 @@ impl World {
         Ok(())
     }
 
-    /// Returns true if `content` first reached the server in `project`, at step `since` or later. An
-    /// undo removes such a file even if it has been moved to another project and back.
-    fn was_made_in(&self, project: &str, content: Content, since: u32) -> bool {
-        let first_step = self.past.range(since..).next().map(|(step, _)| step);
-        let first_seen = self
-            .past
-            .iter()
-            .find(|(_, (_, tree))| tree.count(content) > 0);
-        first_seen.is_some_and(|(step, (_, tree))| {
-            Some(step) > first_step && tree.files_in(project).any(|(_, own)| own == content)
+    /// Returns true if step `since` or a later one put `content` into `project` while no project had
+    /// it. An undo takes that back even if the file has been moved to another project and back.
+    fn has_appeared_in(&self, project: &str, content: Content, since: u32) -> bool {
+        let trees = self.past.range(since..).map(|(_, (_, tree))| tree);
+        trees.clone().zip(trees.skip(1)).any(|(before, after)| {
+            before.count(content) == 0 && after.files_in(project).any(|(_, own)| own == content)
         })
     }
 
