@@ -164,6 +164,28 @@ const SIGNATURES: &[Signature] = &[
         invariants: &[Invariant::ReplicasAgree],
         kinds: &["phone Delete", "laptop Move", "Trash", "Sync", "PutBack"],
     },
+    Signature {
+        name: "restore from the trash of a deleted folder out of which a file was moved",
+        invariants: &[Invariant::ReplicasAgree],
+        kinds: &[
+            "laptop Move",
+            "phone Delete",
+            "Trash",
+            "laptop Delete",
+            "PutBack",
+        ],
+    },
+    Signature {
+        name: "restore of a split folder that a late move has passed through",
+        invariants: &[Invariant::SplitsAreFinal],
+        kinds: &[
+            "laptop Move",
+            "laptop Move",
+            "laptop Delete",
+            "Split",
+            "RestoreAt",
+        ],
+    },
 ];
 
 /// Returns the name of the known fault that a shrunk history shows.
@@ -494,5 +516,36 @@ fn known_fault_a_folder_from_the_trash_shows_a_file_whose_move_was_rejected() {
         trash(Ben, "home/a"),
         sync(Ben),
         Operation::Desktop(Ben, DesktopAction::PutBack("home/a".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(ReplicasAgree)")]
+fn known_fault_a_folder_from_the_trash_matches_the_server_after_a_move_out_of_it() {
+    replay([
+        sync(Anna),
+        rename(Anna, "home/a/x.txt", "home/z.txt"),
+        delete(Client::Phone(Ben), "home/a"),
+        trash(Anna, "home/a"),
+        delete(Client::Laptop(Anna), "home/z.txt"),
+        sync(Anna),
+        save(Client::Phone(Anna), "home/y.txt", SaveStyle::InPlace),
+        Operation::Desktop(Anna, DesktopAction::PutBack("home/a".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "Some(SplitsAreFinal)")]
+fn known_fault_a_restore_skips_a_split_folder_that_a_late_move_has_passed_through() {
+    let folder = in_split(0, "b");
+    replay([
+        Operation::Server(Command::Split("home/a".into())),
+        sync(Ben),
+        rename(Ben, &in_split(0, "b/z.txt"), &in_split(0, "b/y.txt")),
+        rename(Ben, &in_split(0, "b/y.txt"), &in_split(0, "z.txt")),
+        delete(Client::Laptop(Ben), &folder),
+        Operation::Server(Command::Split(folder.clone())),
+        sync(Ben),
+        Operation::Server(Command::RestoreAt(folder, FIRST_STEP + 4)),
     ]);
 }
