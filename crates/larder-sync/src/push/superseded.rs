@@ -82,8 +82,8 @@ impl Uploader {
             return Ok(false);
         };
 
-        // Hosted content is not uploaded. And because the server never has its chunks, a rejected
-        // probe would not show that the server's file is still the older version.
+        // Hosted content is not uploaded. And because the server need not have its chunks, a
+        // rejected probe would not show that the server's file is still the older version.
         let is_hosted = HostedContent::read(self.mirror.local(), manifest_root)?.is_some();
         let is_cheap = is_hosted || manifest_root.size_bytes < MIN_PROBE_BYTES;
         if is_cheap && !self.mirror.store.is_abandoned(entry)? {
