@@ -30,7 +30,7 @@ jobs:
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Check that the release has fixtures
         if: github.ref_type == 'tag'
-        run: ls "tests/system/server/old_data/${GITHUB_REF_NAME#v}.tar.gz"
+        run: ls "tests/releases/${GITHUB_REF_NAME#v}.tar.gz"
       - run: packaging/release
       - run: packaging/check
       - uses: actions/upload-artifact@v6
