@@ -69,6 +69,7 @@ pub mod logout;
 mod maintenance;
 mod memory;
 mod metrics;
+mod migrate;
 pub mod notify;
 pub mod process;
 mod project_changes;

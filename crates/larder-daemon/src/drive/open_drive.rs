@@ -310,7 +310,9 @@ impl OpenDrive {
             time_zone: jiff::tz::TimeZone::system(),
             ..settings
         };
-        Ok(services.insert(Services::open(deps, settings)?).clone())
+        let opened = Services::open(deps, settings)?;
+        crate::migrate::convert_trashes(&opened);
+        Ok(services.insert(opened).clone())
     }
 
     /// Returns the services if they are already open.
@@ -415,6 +417,9 @@ impl OpenDrive {
         // Do not purge if the log is incomplete: an unreadable record may have restored data that
         // now looks deleted.
         self.store.check_complete()?;
+        if let Some(services) = self.open_services() {
+            crate::migrate::convert_trashes(&services);
+        }
         let purged = match &self.device {
             Some(device) => device.purge_history(),
             // Purge through the services even if `home` is the only project, because they apply

@@ -6,9 +6,7 @@
 //!
 //! See `docs/decisions/0706-desktop-trash.md`.
 
-mod old_folders;
-
-pub use old_folders::convert_old_folders;
+pub mod old_folders;
 
 use crate::{Drive, Placements, is_purged};
 use larder_core::name::MAX_PATH_DEPTH;

@@ -8,8 +8,7 @@ use larder_drive::desktop_trash::{self, Trash, TrashItem};
 use larder_drive::{
     Actor, ChangeFilter, ListStart, MakeKind, OpenFlags, RestorePoint, SortBy, SortOrder,
 };
-use larder_store::catalog::{Deleted, XattrMode};
-use larder_store::{Durability, Op};
+use larder_store::catalog::Deleted;
 use std::collections::BTreeMap;
 
 const TREE: [&str; 4] = ["docs/", "docs/album/", "docs/album/a", "other"];
@@ -189,44 +188,6 @@ fn deleted_content_stays_for_a_day_even_without_history() -> Result<()> {
         retention.purge_history()?;
         assert_eq!([deleted(&f)?.len(), trashed(&f)?.len()], [count; 2]);
     }
-    Ok(())
-}
-
-#[test]
-fn the_entries_of_an_old_trash_folder_become_deleted_files() -> Result<()> {
-    let old = [".Trash-7/", ".Trash-7/files/", ".Trash-7/files/copied"];
-    let f = fixture("", &[&TREE[..], &old].concat());
-    let [photo, other] = ["docs/album/a", "other"].map(|path| f.id(path));
-    for path in ["docs/album", "other"] {
-        let from = location(&f, path);
-        let origin = format!(r#"{{"path":"{path}","folder":{},"seen":null}}"#, from.0.0);
-        let ops = vec![Op::SetXattr {
-            node: f.id(path),
-            name: b"larder.trashed".to_vec(),
-            value: Some(origin.into_bytes()),
-            mode: XattrMode::Any,
-        }];
-        f.unfiltered
-            .commit(&f.actor, Vec::new(), ops, Durability::Process)?;
-        let to = (f.id(".Trash-7/files"), from.1.clone());
-        f.unfiltered.rename(&f.actor, from, to)?;
-    }
-    f.put(&f.unfiltered, NodeId::ROOT, name("other"), b"newer")?;
-
-    desktop_trash::convert_old_folders(&f.unfiltered, &f.actor)?;
-    let left = [
-        "/.Trash-7",
-        "/.Trash-7/files",
-        "/.Trash-7/files/copied",
-        "/docs",
-        "/other",
-    ];
-    assert_eq!(f.paths(&f.unfiltered), left);
-
-    let deletions = deleted(&f)?.into_values().collect();
-    f.unfiltered.history().undelete_many(&f.actor, deletions)?;
-    assert_eq!(f.id("docs/album/a"), photo);
-    assert_eq!(f.id(&format!("other (trashed {other})")), other);
     Ok(())
 }
 

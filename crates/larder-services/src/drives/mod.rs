@@ -10,7 +10,7 @@ use crate::callers::SERVER;
 use crate::hosts::HostDevices;
 use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
 use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result, Role, existing};
-use larder_drive::desktop_trash::{Trash, convert_old_folders};
+use larder_drive::desktop_trash::Trash;
 use larder_drive::{
     Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings, is_in_tree,
 };
@@ -460,11 +460,10 @@ pub fn id_offset(number: ProjectNumber, id: &str) -> u64 {
     )
 }
 
-/// Converts a project's old trash folders, and prunes the trash of the server's own mounts. After a
-/// failure, such as on a full disk, the next maintenance tries again.
+/// Prunes the trash of the server's own mounts. After a failure, such as on a full disk, the next
+/// maintenance tries again.
 fn tidy_trash(drive: &Drive) {
-    let converted = convert_old_folders(drive, &server_actor());
-    if let Err(error) = converted.and(Trash::of(drive).prune()) {
+    if let Err(error) = Trash::of(drive).prune() {
         tracing::warn!(%error, "failed to tidy the trash");
     }
 }
