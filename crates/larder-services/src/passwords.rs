@@ -135,12 +135,35 @@ pub(crate) fn unmatchable_hash(random: fn(&mut [u8])) -> String {
 pub(crate) fn verify_password(password: &str, hash: &str) -> Result<bool> {
     let parsed = PasswordHash::new(hash)
         .map_err(|e| Error::corrupt("damaged password hash").with_source(e.to_string()))?;
-    let verified = Argon2::default().verify_password(normalized(password).as_bytes(), &parsed);
-    Ok(verified.is_ok())
+    let matches = |text: &str| {
+        let verified = Argon2::default().verify_password(text.as_bytes(), &parsed);
+        verified.is_ok()
+    };
+
+    // The first releases hashed a password as it was typed, and a hash cannot be migrated.
+    let composed = normalized(password);
+    Ok(matches(&composed) || (composed != password && matches(password)))
 }
 
 /// Returns the composed form (NFC), because systems encode accented letters differently. Source:
 /// RFC 8265 § 4.2.
 fn normalized(password: &str) -> String {
     password.nfc().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_that_was_hashed_as_typed_still_matches() -> Result<()> {
+        let decomposed = "gru\u{308}ner Tee";
+        let hash: PasswordHash = Argon2::default()
+            .hash_password_with_salt(decomposed.as_bytes(), &[0; 16])
+            .expect("the password is hashed");
+
+        assert!(verify_password(decomposed, &hash.to_string())?);
+        assert!(!verify_password("gruner Tee", &hash.to_string())?);
+        Ok(())
+    }
 }

@@ -33,9 +33,11 @@ pub struct ShareLink {
     /// is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
-    /// The secret, encrypted for this link, so that its creator can copy it again.
+    /// The secret, encrypted for this link, so that its creator can copy it again. `None` for a
+    /// link of 62f1a01b, which stored only the hash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "sealed")]
-    pub(crate) encrypted_secret: String,
+    pub(crate) encrypted_secret: Option<String>,
     /// When the link was created.
     #[serde(rename = "made")]
     pub created_at: Timestamp,
@@ -79,7 +81,7 @@ impl ShareLink {
     pub(crate) const BY_ID: u8 = 1;
 
     /// Returns true for a one-time link, whose file is deleted when the link expires.
-    pub(crate) fn is_parcel(&self) -> bool {
+    pub fn is_parcel(&self) -> bool {
         self.parcel_version.is_some()
     }
 

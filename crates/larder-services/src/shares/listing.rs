@@ -222,9 +222,9 @@ impl ShareLinks {
             && self
                 .access
                 .permits(caller, link.project, ProjectAction::Share)?;
-        let decrypted = if may_see_secret {
+        let decrypted = if may_see_secret && let Some(encrypted) = &link.encrypted_secret {
             let cipher = self.secrets_key.cipher()?;
-            cipher.decrypt(&secret_context(&link.id), &link.encrypted_secret)
+            cipher.decrypt(&secret_context(&link.id), encrypted)
         } else {
             None
         };

@@ -175,12 +175,10 @@ impl ShareLinks {
 
         let (secret, key) = Token::generate_secret(self.random);
         let id = Token::new_id(self.random);
+        let cipher = self.secrets_key.cipher()?;
         let mut link = ShareLink {
             key,
-            encrypted_secret: self
-                .secrets_key
-                .cipher()?
-                .encrypt(&secret_context(&id), secret.as_bytes()),
+            encrypted_secret: Some(cipher.encrypt(&secret_context(&id), secret.as_bytes())),
             id,
             project: handle.number,
             node: document,
