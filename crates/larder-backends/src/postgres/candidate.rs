@@ -15,7 +15,9 @@ use tokio_postgres::Row;
 /// The schema version that this release supports. A later release may extend the schema while
 /// earlier releases are running, and raises `oldest` in `larder_schema` only if they must stop.
 const SCHEMA_VERSION: i32 = 1;
-const HAS_TABLES: &str = "SELECT to_regclass('larder_standbys') IS NOT NULL";
+const HAS_TABLES: &str = "SELECT to_regclass('larder_schema') IS NOT NULL";
+/// Releases before 0.1.0 did not have this table. The next primary adds it.
+const HAS_STANDBYS_TABLE: &str = "SELECT to_regclass('larder_standbys') IS NOT NULL";
 /// Creates the tables. The advisory lock makes it safe for two servers to start at once.
 /// Compression is disabled for the `body` column, because encrypted data does not compress.
 ///
@@ -220,6 +222,10 @@ impl Candidate {
         let name = self.database.url.name.clone();
         let epoch = observed.row.epoch;
         self.driver.run(async move {
+            // Without the table, the primary is of a release that does not look for standbys.
+            if !is_true(&connection, HAS_STANDBYS_TABLE).await? {
+                return Ok(());
+            }
             let values: Params<'_> = &[&name, &epoch];
             connection
                 .query(REPORT_READY, values, SHORT_TIMEOUT)
@@ -257,6 +263,10 @@ impl Candidate {
 
         let takeover = self.driver.run(async move {
             ensure_schema(&connection).await?;
+            if !is_true(&connection, HAS_STANDBYS_TABLE).await? {
+                connection.query(CREATE_TABLES, &[], SHORT_TIMEOUT).await?;
+            }
+
             let sent_at = boot_time();
             let signed_epoch = i64::from(epoch);
             let values: Params<'_> = &[
@@ -289,10 +299,9 @@ impl Candidate {
     }
 }
 
-/// Creates the tables if they do not exist, and checks that this release supports the schema.
+/// Creates the tables in a new database, and checks that this release supports the schema.
 async fn ensure_schema(connection: &Connection) -> Result<()> {
-    let has_tables: bool = query_one(connection, HAS_TABLES, &[]).await?.get(0);
-    if !has_tables {
+    if !is_true(connection, HAS_TABLES).await? {
         connection.query(CREATE_TABLES, &[], SHORT_TIMEOUT).await?;
     }
 
@@ -306,6 +315,10 @@ async fn ensure_schema(connection: &Connection) -> Result<()> {
         );
     }
     Ok(())
+}
+
+async fn is_true(connection: &Connection, sql: &'static str) -> Result<bool> {
+    Ok(query_one(connection, sql, &[]).await?.get(0))
 }
 
 async fn query_one(connection: &Connection, sql: &'static str, values: Params<'_>) -> Result<Row> {

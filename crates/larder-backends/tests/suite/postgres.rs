@@ -397,6 +397,30 @@ fn rejects_different_keys_and_newer_schemas() {
 
 #[test]
 #[ignore = "needs PostgreSQL; tests/run runs it"]
+fn only_a_primary_extends_an_old_schema_and_nobody_touches_a_newer_one() {
+    let Some(server) = postgres() else { return };
+    let has_table = || server.sql("SELECT to_regclass('larder_standbys') IS NOT NULL");
+    let first = first_primary(&server.url());
+    server.sql("DROP TABLE larder_standbys");
+
+    let mut standby = candidate(&server.url(), identity("b"));
+    standby.poll().expect("the old schema is read");
+    standby.report_ready().expect("the report is skipped");
+    assert_eq!(has_table().trim(), "f");
+
+    server.sql("UPDATE larder_schema SET oldest = 2");
+    let refused = candidate(&server.url(), identity("c")).poll();
+    assert_eq!(error_kind(refused), Some(ErrorKind::Unsupported));
+    assert_eq!(has_table().trim(), "f");
+
+    server.sql("UPDATE larder_schema SET oldest = 1");
+    first.release().expect("the drive is released");
+    let _second = take_over(&mut standby);
+    assert_eq!(has_table().trim(), "t");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL; tests/run runs it"]
 fn database_passwords_and_certificates_are_verified() {
     let Some(server) = postgres() else { return };
     server.sql("CREATE ROLE guarded LOGIN SUPERUSER PASSWORD 'secret'");
