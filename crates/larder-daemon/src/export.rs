@@ -5,8 +5,8 @@
 //! opening a drive and its services relies on records that may be lost.
 
 use crate::config::StoreSettings;
-use crate::config::backup_record::check_file_names;
 use crate::drive::open_drive::log_deps;
+use crate::migrate;
 use larder_core::{
     ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
     ProjectNumber, Result, SECOND_NS, Timestamp, existing,
@@ -93,7 +93,7 @@ pub fn export(
             settings.data.display()
         )));
     }
-    check_file_names(&settings.data)?;
+    migrate::directory::check(&settings.data)?;
     if fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Error::exists(format!("{} is not empty", target.display()))
             .with_hint("name a new folder"));

@@ -21,6 +21,7 @@
 //! - [`logout`] ends a login, and removes its caches. The rest of a device is [`larder_device`].
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a
 //!   high-availability cluster.
+//! - `migrate` brings the data of earlier releases into today's form.
 //! - [`export`] writes the files of a data directory out as plain files.
 //! - [`health`] lists a server's problems, and [`notify`] tells the operator about them.
 //! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the

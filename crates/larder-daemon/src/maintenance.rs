@@ -84,6 +84,7 @@ pub fn start(
     if let Some(counters) = counters {
         tasks.push(tokio::spawn(thin_before_disk_is_full(handler.clone())));
         tasks.push(tokio::spawn(sweep_hourly(handler.clone())));
+        tasks.push(tokio::spawn(convert_late_trash(handler.clone())));
         tasks.push(tokio::spawn(remove_expired_links(handler.clone())));
         tasks.push(tokio::spawn(hash_in_background(
             handler.clone(),
@@ -153,6 +154,18 @@ async fn collect_garbage(handler: Arc<RequestHandler>) {
         }
         Ok(Err(error)) => tracing::error!(%error, "garbage collection failed"),
         Err(error) => tracing::error!(%error, "garbage collection failed"),
+    }
+}
+
+/// Converts the old trash entries that upgraded devices send.
+async fn convert_late_trash(handler: Arc<RequestHandler>) {
+    let Some(services) = handler.opened().open_services() else {
+        return;
+    };
+    loop {
+        services.drives().old_trash_arrivals().notified().await;
+        let handler = handler.clone();
+        let _ = tokio::task::spawn_blocking(move || handler.opened().continue_migrations()).await;
     }
 }
 

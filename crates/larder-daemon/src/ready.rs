@@ -5,7 +5,7 @@
 //! `systemctl status`.
 
 use super::{background, qr, sd_notify};
-use crate::config::backup_record::{DriveBackup, KEY_FILE};
+use crate::config::backup_record::{DriveBackup, key_file};
 use larder_core::{Result, hex};
 use larder_system::public_url::{is_loopback_url, unqualified_name_warning};
 use larder_system::time::to_local;
@@ -159,7 +159,7 @@ impl Ready {
         if record.has_new_key {
             lines.push(match self.new_key() {
                 Some(key) => format!("Key      {key} (shown only once)"),
-                None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
+                None => format!("Key      in {}", key_file(&self.data).display()),
             });
             lines.push(
                 "         Store the key somewhere safe. Without it, nobody can restore the backup."

@@ -20,6 +20,7 @@ use larder_device_proto::{
     MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES, WireChange, WireLaterConflict,
     WireOutboxEntry, WirePushRequest, WirePushResponse, WireRejection, WireStep,
 };
+use larder_drive::desktop_trash::old_folders;
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
 use larder_store::catalog::{HostedContent, Op, OutboxEntry, OutboxStep};
@@ -55,7 +56,12 @@ pub(crate) async fn push(
         };
 
         add_authors(drive, &actor, &mut entries)?;
+        let mut steps = entries.iter().flat_map(|entry| &entry.steps);
+        let may_trash = steps.any(|step| old_folders::may_trash(drive, step));
         let outcome = apply_entries(&shared, &actor, &allowed, entries)?;
+        if may_trash {
+            shared.services().drives().old_trash_arrivals().notify_one();
+        }
         Ok::<_, Failure>(response::json(StatusCode::OK, &outcome))
     };
     service.queue.call_checked(apply).await

@@ -36,7 +36,7 @@ use larder_store::{Catalog, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashMap;
 
-/// The hidden attribute in which older builds recorded where a trashed node came from.
+/// The hidden attribute in which 6d78432d recorded where a trashed node came from.
 pub(crate) const OLD_TRASH_XATTR: &[u8] = b"larder.trashed";
 /// The extended attribute that holds an executable's capabilities. See capabilities(7).
 pub const CAPABILITY: &[u8] = b"security.capability";

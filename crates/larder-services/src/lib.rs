@@ -72,7 +72,7 @@ pub use callers::{
     RECENT_LOGIN_WINDOW, SERVER,
 };
 pub use drives::{Drives, id_offset};
-pub use format::reject_prerelease_drive;
+pub use format::check_record_format;
 pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
 pub use idempotency::{
     IdempotencyStore, IdempotentRequest, MultiStepRequest, PriorResponse, RequestIdentity, StepIds,

@@ -403,8 +403,7 @@ impl Services {
 }
 
 /// Returns true if a hidden project holds the only copy of its folder, which is deleted in the
-/// catalog `source`. Only a split that was interrupted in an older build leaves a project in that
-/// state.
+/// catalog `source`. Only a split that was interrupted before 0.1.0 leaves a project in that state.
 pub fn is_split_committed(source: &dyn Catalog, to: ProjectNumber) -> Result<bool> {
     let marker = format!("split/{to}");
     let marker = source.versioned_record(GuardRecord::TABLE, marker.as_bytes())?;

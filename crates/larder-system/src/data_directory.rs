@@ -4,6 +4,7 @@
 //! that root never modifies another user's drive.
 
 use crate::actor::user_name;
+use crate::directory_format::FORMAT_FILE;
 pub use crate::paths::contains_drive;
 use crate::paths::{DRIVE_ENTRIES, SERVICE_DATA};
 use larder_core::{Error, Result};
@@ -16,10 +17,21 @@ use std::path::Path;
 pub const ORIGIN_FILE: &str = "origin.json";
 /// Name of the file that keeps a restored server closed to its clients.
 pub const RESTORED_FILE: &str = "restored.json";
+/// Name of the folder in a device's data directory in which the stores of earlier releases wait to
+/// be merged.
+pub const EARLIER_FOLDER: &str = "@earlier";
+
 /// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
-/// of a new file system, the two files above, and the lock file of the process that is creating the
-/// drive.
-const IGNORED_ENTRIES: [&str; 4] = ["lost+found", ORIGIN_FILE, RESTORED_FILE, "lock"];
+/// of a new file system, Larder's own small files, and the lock file of the process that is
+/// creating the drive.
+const IGNORED_ENTRIES: [&str; 6] = [
+    "lost+found",
+    ORIGIN_FILE,
+    RESTORED_FILE,
+    EARLIER_FOLDER,
+    FORMAT_FILE,
+    "lock",
+];
 
 /// Returns true if `data` is the data directory of a device, which mirrors a server's projects.
 pub fn is_device(data: &Path) -> bool {

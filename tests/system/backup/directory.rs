@@ -271,38 +271,6 @@ fn drive_opens_without_the_files_of_its_backup() {
 }
 
 #[test]
-fn backup_files_with_former_names_stay_untouched_until_they_are_renamed() {
-    let media = TestEnv::new();
-    let disk = media.path("usb");
-    let home = TestEnv::new().with_config(&format!("backup = {:?}", text(&disk)));
-    home.start().stop();
-    let data = home.data_dir();
-    let snapshot = || [&data, &disk].map(|dir| snapshot_tree(dir, |_| String::new()));
-    let original = snapshot();
-
-    for name in ["backup-key", "backup-state", "backup.json"] {
-        let former = name.replace("backup", "copy");
-        fs::rename(data.join(name), data.join(&former)).expect("the file is renamed");
-        for command in [
-            &["up", "--no-mount", "--listen", "127.0.0.1:0"][..],
-            &["backup", "restart", text(&media.path("fresh"))],
-            &["export", text(&data), text(&media.path("saved"))],
-        ] {
-            let failed = home.run(command, TIMEOUT_SECS);
-            let advice = format!("`mv -i {former} {name}`");
-            assert!(
-                failed.code() > 0 && failed.stderr.contains(&advice),
-                "{failed}"
-            );
-        }
-
-        assert!(!data.join(name).exists());
-        fs::rename(data.join(former), data.join(name)).expect("the file is renamed");
-        assert_eq!(snapshot(), original);
-    }
-}
-
-#[test]
 fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
     let media = TestEnv::new();
     let [disk, offsite, first] = ["usb", "offsite", "first"].map(|name| media.path(name));

@@ -7,7 +7,7 @@ use super::directory;
 use crate::config::StoreSettings;
 use crate::config::backup::{BackupConfig, Destination};
 use crate::config::backup_record::{
-    BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, as_directory, missing_credentials_error,
+    BackupRecord, DriveBackup, PointInTimeView, as_directory, key_file, missing_credentials_error,
     read_saved_key,
 };
 use crate::drive::open_drive::{log_deps, prepare_directory};
@@ -166,7 +166,7 @@ pub fn restore(
     }
     let restored = restored.map_err(|error| match error.kind() {
         // Stopping a backup removes its record but leaves the key file behind.
-        ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(
+        ErrorKind::Exists if key_file(data).exists() => Error::exists(format!(
             "{} already contains a drive, and its backup was stopped",
             data.display()
         ))
@@ -257,7 +257,7 @@ fn existing_key(
     config: &BackupConfig,
     saved: Option<&BackupRecord>,
 ) -> Result<Option<[u8; 32]>> {
-    let file = data.join(KEY_FILE);
+    let file = key_file(data);
     match (config.key, saved) {
         (Some(key), Some(saved)) if key != saved.key => {
             let hint = format!("omit the flag: the correct key is in {}", file.display());

@@ -2,7 +2,7 @@
 //! contains no secrets.
 
 use super::copy::BackupCopy;
-use crate::config::backup_record::{DriveBackup, KEY_FILE};
+use crate::config::backup_record::{DriveBackup, key_file};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::SECOND_NS;
 use larder_store::log::backup::BackupRole;
@@ -144,7 +144,7 @@ impl BackupResponse {
 
         Some(Self {
             url: record.url.clone(),
-            key_file: opened.data().join(KEY_FILE).display().to_string(),
+            key_file: key_file(opened.data()).display().to_string(),
             role,
             replaced_by,
             view_of: record.view.as_ref().map(|view| view.as_of.clone()),

@@ -5,6 +5,7 @@ use super::Config;
 use super::backup_record::{BackupTuning, Credentials};
 use super::key_file::{parse_key, read_key};
 use super::options::BackupOptions;
+use crate::migrate::settings::backup_key_path;
 use larder_backends::s3::S3Url;
 use larder_core::{Error, Result, SECOND_NS};
 use larder_policy::parse_size;
@@ -155,7 +156,7 @@ impl Config {
         };
         let origin = self.origin(options.backup_key.is_some(), "backup-key");
         let Some(key) = path.to_str().and_then(parse_key) else {
-            return read_key(path, &origin).map(Some);
+            return read_key(&backup_key_path(path), &origin).map(Some);
         };
         // The value is not a path but the key itself.
         let is_from_environment = env_var("LARDER_BACKUP_KEY").as_deref() == path.to_str();

@@ -5,6 +5,7 @@
 //! the backup or in a message.
 
 use super::key_file::{parse_key, read_key};
+use crate::migrate::directory::{self, stored_name};
 use larder_backends::directory::Directory;
 use larder_backends::postgres::PrimaryLease;
 use larder_backends::s3::{S3, S3Credentials, S3Url};
@@ -20,7 +21,7 @@ use larder_system::tls::self_signed;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Name of the key file, in the format that `--backup-key` accepts.
@@ -124,8 +125,8 @@ impl BackupRecord {
     /// a backup, or if the record or key file is missing or damaged.
     ///
     /// # Errors
-    /// Errors from reading the files and from [`check_file_names`]; `Invalid` if other users can
-    /// read the key.
+    /// Errors from reading the files; `Unsupported` if a newer release has written them; `Invalid`
+    /// if other users can read the key.
     pub fn read(data: &Path) -> Result<Option<Self>> {
         let Some(record) = Self::read_without_key(data)? else {
             return Ok(None);
@@ -135,21 +136,24 @@ impl BackupRecord {
 
     /// Like [`BackupRecord::read`], but does not read the key, which is left as zeros.
     pub fn read_without_key(data: &Path) -> Result<Option<Self>> {
-        check_file_names(data)?;
+        directory::check(data)?;
         if !has_backup(data) {
             return Ok(None);
         }
         // Drop the parser's error message, because it could quote a secret.
-        let bytes = read_if_exists(&data.join(RECORD_FILE))?;
+        let bytes = read_if_exists(&data.join(stored_name(data, RECORD_FILE)))?;
         Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
     }
 
     /// Saves the record and the key.
     pub fn save(&self, data: &Path) -> Result<()> {
         let folder = Disk::new(data.to_owned(), None);
-        folder.replace(KEY_FILE, format!("{}\n", hex::encode(&self.key)).as_bytes())?;
         folder.replace(
-            RECORD_FILE,
+            stored_name(data, KEY_FILE),
+            format!("{}\n", hex::encode(&self.key)).as_bytes(),
+        )?;
+        folder.replace(
+            stored_name(data, RECORD_FILE),
             &serde_json::to_vec_pretty(self).expect("the record serializes to JSON"),
         )
     }
@@ -169,7 +173,7 @@ impl BackupRecord {
     /// Removes the record, including the credentials. The key is kept, because the encrypted
     /// objects remain in the bucket.
     pub fn remove(data: &Path) -> Result<()> {
-        match std::fs::remove_file(data.join(RECORD_FILE)) {
+        match std::fs::remove_file(data.join(stored_name(data, RECORD_FILE))) {
             Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io(RECORD_FILE, e)),
             _ => Ok(()),
         }
@@ -235,28 +239,9 @@ impl BackupRecord {
     }
 }
 
-/// Checks that `data` has no backup files under the names that development builds used. They would
-/// count as lost, and a new key could take the place of the real one.
-///
-/// # Errors
-/// `Unsupported`, with the commands that rename the files.
-pub fn check_file_names(data: &Path) -> Result<()> {
-    let mut commands = Vec::new();
-    for name in ["copy-key", "copy-state", "copy.json"] {
-        if data.join(name).exists() {
-            commands.push(format!("mv -i {name} {}", name.replace("copy", "backup")));
-        }
-    }
-    if commands.is_empty() {
-        return Ok(());
-    }
-
-    let message = format!(
-        "the backup files in {} were named by another version of Larder",
-        data.display()
-    );
-    let hint = format!("in that directory, run `{}`", commands.join(" && "));
-    Err(Error::unsupported(message).with_hint(hint))
+/// Returns the path of the key file in `data`.
+pub fn key_file(data: &Path) -> PathBuf {
+    data.join(stored_name(data, KEY_FILE))
 }
 
 /// Reads the key file in `data`. Returns `None` if it is missing or holds no key.
@@ -264,7 +249,7 @@ pub fn check_file_names(data: &Path) -> Result<()> {
 /// # Errors
 /// Errors from reading the file; `Invalid` if other users can read it.
 pub fn read_saved_key(data: &Path) -> Result<Option<[u8; 32]>> {
-    let path = data.join(KEY_FILE);
+    let path = key_file(data);
     let bytes = read_if_exists(&path)?.unwrap_or_default();
     if parse_key(&String::from_utf8_lossy(&bytes)).is_none() {
         return Ok(None);

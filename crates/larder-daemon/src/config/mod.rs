@@ -24,6 +24,7 @@ mod provider;
 pub mod remembered;
 pub mod server;
 
+use crate::migrate;
 use backup_record::DriveBackup;
 use larder_core::{DAY_NS, Error, Result};
 use larder_drive::fetch;
@@ -38,6 +39,7 @@ use serde::{Deserialize, Deserializer};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
+use toml::de::DeTable;
 
 /// Path of the system-wide configuration file.
 pub const SYSTEM_CONFIG_FILE: &str = "/etc/larder/larder.toml";
@@ -137,6 +139,8 @@ fn list<'de, D: Deserializer<'de>>(
 pub struct Config {
     file: ConfigFile,
     path: Option<PathBuf>,
+    /// What is wrong with the file, short of an error. It is loaded before anything can be logged.
+    warnings: Vec<String>,
 }
 
 /// Resolved settings for opening a data directory and the drive in it.
@@ -212,7 +216,7 @@ impl Config {
     }
 
     fn parse(text: &str, path: PathBuf) -> Result<Config> {
-        let file = toml::from_str(text).map_err(|error| {
+        let invalid = |error: toml::de::Error| {
             let line = match error.span() {
                 Some(span) => {
                     let before_error = &text[..span.start.min(text.len())];
@@ -225,10 +229,15 @@ impl Config {
                 path.display(),
                 error.message().replace('\n', " ")
             ))
-        })?;
+        };
+
+        let mut table = DeTable::parse(text).map_err(invalid)?;
+        let warnings = migrate::settings::translate(table.get_mut());
+        let file = ConfigFile::deserialize(toml::Deserializer::from(table)).map_err(invalid)?;
         Ok(Config {
             file,
             path: Some(path),
+            warnings,
         })
     }
 
@@ -250,6 +259,14 @@ impl Config {
         }
     }
 
+    /// Logs the keys of the file that have no effect.
+    fn log_warnings(&self) {
+        for warning in &self.warnings {
+            let path = self.path.clone().unwrap_or_default();
+            tracing::warn!(path = %path.display(), "{warning}");
+        }
+    }
+
     /// Returns the log filter.
     pub fn log_filter(&self, options: &GlobalOptions) -> Option<String> {
         options.log.clone().or_else(|| self.file.log.clone())
@@ -266,6 +283,8 @@ impl Config {
     /// `Invalid` if a number is out of range, or if no data directory is given and the user has no
     /// home directory.
     pub fn store(&self, options: &GlobalOptions) -> Result<StoreSettings> {
+        self.log_warnings();
+
         let data = options
             .data
             .clone()
@@ -377,6 +396,38 @@ mod tests {
             error.starts_with("/etc/larder/larder.toml:2: ") && error.contains("`lisen`"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn keys_of_earlier_releases_keep_their_meaning() {
+        let old = r#"
+            copy = "s3://bucket/drive"
+            copy-key = "/etc/larder/copy-key"
+            copy-lag = "5s"
+            copy-keep = "7d"
+            copy-local-size = "1GiB"
+            from = "s3://bucket/old"
+            drive = "postgres://db/larder"
+        "#;
+        let new = r#"
+            backup = "s3://bucket/drive"
+            backup-key = "/etc/larder/copy-key"
+            backup-interval = "5s"
+            backup-retention = "7d"
+            backup-local-size = "1GiB"
+            restore-from = "s3://bucket/old"
+            cluster = "postgres://db/larder"
+        "#;
+        let [old, new] = [old, new].map(|text| format!("{:?}", parse(text).expect("it is valid")));
+        assert_eq!(old, new);
+
+        let config = parse("indexers = [\"baloo\"]\ncopy = \"/a\"\nbackup = \"/b\"\n");
+        let config = config.expect("keys without effect do not stop a server");
+        assert_eq!(config.file.backup.as_deref(), Some("/b"));
+        assert_eq!(config.warnings.len(), 2);
+
+        let error = parse("\ncopy-lag = 5\n").expect_err("a number is not a time");
+        assert!(error.to_string().contains("larder.toml:2: "), "{error}");
     }
 
     #[test]

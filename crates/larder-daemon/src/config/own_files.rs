@@ -18,7 +18,10 @@ impl Config {
         let other_files: Vec<ConfigFile> = default_configs
             .iter()
             .flatten()
-            .filter_map(|path| toml::from_str(&std::fs::read_to_string(path).ok()?).ok())
+            .filter_map(|path| {
+                Config::parse(&std::fs::read_to_string(path).ok()?, path.clone()).ok()
+            })
+            .map(|config| config.file)
             .collect();
 
         let mut drives = vec![

@@ -5,7 +5,7 @@
 //! must be shut down before `close` is called.
 
 use crate::config::StoreSettings;
-use crate::config::backup_record::{DriveBackup, check_file_names};
+use crate::config::backup_record::DriveBackup;
 use crate::config::key_file::read_key;
 use crate::drive::backup_limit::BackupLimit;
 use crate::drive::backup_sender::BackupSender;
@@ -17,6 +17,7 @@ use crate::drive::lease::PrimaryStore;
 use crate::drive::restore_hold::RestoreHold;
 use crate::drive::shown_folders::ShownFolders;
 use crate::drive::startup_mount::StartupMount;
+use crate::migrate::{self, Migrations};
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_bandwidth::limiter::Limiter;
@@ -35,6 +36,7 @@ use larder_store::{ChunkStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::evictor;
 use larder_system::actor;
 use larder_system::data_directory::{check_owner, contains_drive, create_private, ensure_private};
+use larder_system::directory_format;
 use larder_system::paths::{SERVICE_DATA, check_service_disk};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
@@ -79,6 +81,8 @@ pub struct OpenDrive {
     /// What a server remembers about its health. `None` if the drive is a mirror.
     health_record: Option<HealthRecord>,
     damaged_files: DamagedFiles,
+    /// `None` for a mirror and for a view of a restore point, which migrate no catalog.
+    pub(crate) migrations: Option<Migrations>,
 }
 
 impl OpenDrive {
@@ -116,7 +120,20 @@ impl OpenDrive {
         let max_cache_bytes = u64::from(crate::memory::cache_mib()) << 20;
         log_settings.index_cache_bytes = log_settings.index_cache_bytes.min(max_cache_bytes);
 
+        // A standby never gets here, because it opens the drive only after it has taken over.
+        let is_primary = mirror.is_none() && !is_view(&settings);
+        let is_new = !contains_drive(data);
+        if is_primary && let Err(error) = migrate::directory::migrate(data) {
+            tracing::debug!(%error, "failed to migrate the data directory");
+        }
+
         let store = open_store(&settings, log_settings)?;
+        if is_primary
+            && is_new
+            && let Err(error) = directory_format::SERVER.record(data)
+        {
+            tracing::debug!(%error, "failed to record the format of the data directory");
+        }
         Self::assemble(settings, store, mirror)
     }
 
@@ -133,10 +150,10 @@ impl OpenDrive {
         store: Arc<LogStore>,
         mirror: Option<(OriginFile, u64)>,
     ) -> Result<Self> {
-        // Reject a drive in a prerelease format before `KvCatalog::open` can write to it.
+        // Reject the records of a newer release before `KvCatalog::open` can write to it.
         let read_only = KvCatalog::open_for_salvage(store.kv());
         // If the check itself fails, continue, so that a damaged drive can be opened for repair.
-        if let Err(error) = larder_services::reject_prerelease_drive(&read_only)
+        if let Err(error) = larder_services::check_record_format(&read_only)
             && error.kind() == ErrorKind::Unsupported
         {
             store.close()?;
@@ -211,10 +228,8 @@ impl OpenDrive {
             )),
         };
 
-        let is_view = settings
-            .backup
-            .as_ref()
-            .is_some_and(|backup| backup.record.view.is_some());
+        let is_view = is_view(&settings);
+        let migrations = (device.is_none() && !is_view).then(|| Migrations::of(&drive));
 
         Ok(Self {
             drive,
@@ -233,6 +248,7 @@ impl OpenDrive {
             startup_mount: StartupMount::default(),
             health_record,
             damaged_files: DamagedFiles::default(),
+            migrations,
         })
     }
 
@@ -310,9 +326,23 @@ impl OpenDrive {
             time_zone: jiff::tz::TimeZone::system(),
             ..settings
         };
+
+        if let Some(migrations) = &self.migrations {
+            migrations.before_services(&self.drive)?;
+        }
         let opened = Services::open(deps, settings)?;
-        crate::migrate::convert_trashes(&opened);
+        if let Some(migrations) = &self.migrations {
+            migrations.finish(&opened);
+        }
         Ok(services.insert(opened).clone())
+    }
+
+    /// Retries a migration that has failed, and converts what upgraded devices have sent since.
+    pub(crate) fn continue_migrations(&self) {
+        if let (Some(migrations), Some(services)) = (&self.migrations, self.open_services()) {
+            migrations.finish(&services);
+            migrations.convert_late_trash(&services);
+        }
     }
 
     /// Returns the services if they are already open.
@@ -417,9 +447,6 @@ impl OpenDrive {
         // Do not purge if the log is incomplete: an unreadable record may have restored data that
         // now looks deleted.
         self.store.check_complete()?;
-        if let Some(services) = self.open_services() {
-            crate::migrate::convert_trashes(&services);
-        }
         let purged = match &self.device {
             Some(device) => device.purge_history(),
             // Purge through the services even if `home` is the only project, because they apply
@@ -433,6 +460,8 @@ impl OpenDrive {
             tracing::warn!(%error, "failed to remove thumbnails");
         }
         self.space_meter.record_collection();
+        // A migration may have been waiting for space.
+        self.continue_migrations();
 
         // Check the purge last, so that one project cannot keep the others from freeing space.
         match purged {
@@ -679,6 +708,12 @@ fn primary_lease(settings: &StoreSettings) -> Option<&Arc<PrimaryLease>> {
     settings.backup.as_ref()?.primary_lease.as_ref()
 }
 
+/// Returns true if `settings` are those of a view of a restore point.
+fn is_view(settings: &StoreSettings) -> bool {
+    let backup = settings.backup.as_ref();
+    backup.is_some_and(|backup| backup.record.view.is_some())
+}
+
 /// Returns the size limit of a mirror's log.
 fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
     match settings.cache_size_bytes {
@@ -690,10 +725,11 @@ fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
 /// Creates a data directory, or checks that this process may use an existing one.
 ///
 /// # Errors
-/// `Denied` if the directory belongs to another user, or is accessible to other users.
+/// `Denied` if the directory belongs to another user, or is accessible to other users;
+/// `Unsupported` if a newer release has written it.
 pub fn prepare_directory(data: &Path) -> Result<()> {
     check_service_disk(data)?;
-    check_file_names(data)?;
+    migrate::directory::check(data)?;
     create_private(data)?;
     check_owner(data)?;
     ensure_private(data)

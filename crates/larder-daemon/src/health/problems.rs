@@ -10,6 +10,7 @@ use crate::drive::fill_level::{FillLevel, MIN_FREE_BYTES};
 use crate::drive::health_record::{DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
+use crate::migrate::Outcome;
 use crate::notify::Notifier;
 use larder_core::{ByteSize, Error, Result};
 use larder_drive::maintenance::SpaceReport;
@@ -104,6 +105,11 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
             opened.restore_hold.release()?;
         }
         ProblemCode::CopyLate => copy::forget_late(opened)?,
+        ProblemCode::NotMigrated => {
+            if let Some(migrations) = &opened.migrations {
+                migrations.dismiss(&opened.drive)?;
+            }
+        }
         _ => {}
     }
     opened.health_record()?.try_update(|state| {
@@ -165,6 +171,7 @@ impl Checks<'_> {
             ProblemCode::NotMounted => self.not_mounted(),
             ProblemCode::CertificateExpiring => self.certificate_expiring(),
             ProblemCode::LowOpenFileLimit => low_open_file_limit(),
+            ProblemCode::NotMigrated => self.not_migrated(),
             ProblemCode::NotifyFailing => self.notifier.and_then(notify_failing),
             ProblemCode::NoBackup => self.no_backup(),
             ProblemCode::CheckFailed | ProblemCode::Unknown => None,
@@ -351,8 +358,29 @@ impl Checks<'_> {
         Some(Finding {
             summary: "the drive is not mounted on the server",
             detail: Some(detail),
-            next_step: "Choose Connect in the notification on its desktop, or restart the server. \
+            next_step: "Choose Mount in the notification on its desktop, or restart the server. \
                         If you need no mount there, start the server with --no-mount.",
+        })
+    }
+
+    fn not_migrated(&self) -> Option<Finding> {
+        let (detail, next_step) = match self.opened.migrations.as_ref()?.outcome() {
+            Outcome::Failed(error) => (
+                error,
+                "It is kept as it was. Remove the cause of the error, and then run `larder admin \
+                 gc`, which tries again.",
+            ),
+            Outcome::Done(kept) if !kept.is_empty() => (
+                kept.join("; "),
+                "It is kept as it was. Move the files that you need out of those folders, and add \
+                 those users and devices again. Then run `larder admin dismiss not_migrated`.",
+            ),
+            Outcome::Done(_) | Outcome::Pending => return None,
+        };
+        Some(Finding {
+            summary: "some data from an earlier version was not migrated",
+            detail: Some(detail),
+            next_step,
         })
     }
 

@@ -8,16 +8,19 @@
 
 pub mod old_folders;
 
+use crate::acl::{self, Acl};
 use crate::{Drive, Placements, is_purged};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{DrivePath, Error, Location, Name, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
+};
 use larder_device_proto::RulesRecord;
 use larder_store::catalog::{
     MAX_RECORD_OPS, NewNode, NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable,
-    VersionedRecord, paginate,
+    VersionedRecord, entries, paginate,
 };
 use larder_store::kv_catalog::{decode, encode};
-use larder_store::{Catalog, Commit, Durability, Op};
+use larder_store::{Catalog, Commit, DirEntry, Durability, Op};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 
@@ -26,6 +29,8 @@ const UNSENT_INDEX: u8 = 0;
 /// The number of records to read at once. Pages are small, because the first item of a folder
 /// usually shows that the folder is still in the trash.
 const PAGE_SIZE: usize = 32;
+/// Maximum number of items that [`Trash::items`] returns, which one commit can delete.
+const MAX_DESCRIBED_ITEMS: usize = 100_000;
 
 /// Identifies an item within its project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -73,6 +78,24 @@ pub struct TrashItem {
 }
 
 impl TrashItem {
+    /// Describes `node`, which has no unsent changes and is about to lose the name `location`.
+    pub(crate) fn new(
+        catalog: &dyn Catalog,
+        id: ItemId,
+        location: Location,
+        mut node: Node,
+    ) -> Result<Self> {
+        if let Some(acl) = existing(catalog.xattr(node.id, acl::ACCESS))? {
+            node.mode = Acl::decode(&acl)?.mode_for_copy(node.mode);
+        }
+        Ok(Self {
+            id,
+            location,
+            node,
+            is_unsent: false,
+        })
+    }
+
     /// Returns a new node with the item's content and attributes.
     pub fn new_node(&self, id: NodeId) -> NewNode {
         NewNode {
@@ -99,7 +122,7 @@ impl TrashItem {
     }
 
     /// Returns the operation that stores the record, which protects unsent content from eviction.
-    pub(crate) fn put_op(&self) -> Op {
+    pub fn put_op(&self) -> Op {
         let mut record = NewRecord {
             table: RecordTable::Trash,
             key: self.id.key(),
@@ -153,6 +176,55 @@ impl<'a> Trash<'a> {
         self.present(self.stored_in(folder.id))
     }
 
+    /// Describes `node` and everything in it as a new entry of the local user `uid`, which was
+    /// deleted from `location`. Each folder comes before its contents. Stores nothing.
+    ///
+    /// # Errors
+    /// `TooLarge` for more than 100,000 items.
+    pub fn items(
+        &self,
+        uid: u32,
+        trashed_at: Timestamp,
+        location: Location,
+        node: Node,
+    ) -> Result<Vec<TrashItem>> {
+        let catalog = self.drive.catalog();
+        let mut top = ItemId {
+            folder: None,
+            uid,
+            trashed_at,
+            number: 0,
+        };
+        while top.is_stored(catalog)? {
+            top.trashed_at.0 += 1;
+        }
+
+        let mut items = vec![TrashItem::new(catalog, top, location, node)?];
+        let mut next = 0;
+        while let Some(item) = items.get(next) {
+            next += 1;
+            if !item.node.is_folder() {
+                continue;
+            }
+
+            let (folder, parent) = (Some(item.id.number), item.node.id);
+            for child in entries(catalog, parent) {
+                if items.len() == MAX_DESCRIBED_ITEMS {
+                    let message = "the folder has too many files for the trash";
+                    return Err(Error::new(ErrorKind::TooLarge, message));
+                }
+                let DirEntry { name, node } = child?;
+                let id = ItemId {
+                    folder,
+                    number: items.len() as u32,
+                    ..top
+                };
+                items.push(TrashItem::new(catalog, id, (parent, name), node)?);
+            }
+        }
+        Ok(items)
+    }
+
     /// Drops an item and everything in it. The project's history is not affected.
     pub fn remove(&self, item: &TrashItem) -> Result<()> {
         let mut ids = vec![item.id];
@@ -184,7 +256,7 @@ impl<'a> Trash<'a> {
         };
         for entry in self.stored(encode(&None::<u32>)) {
             let entry = entry?;
-            if !self.contains(&entry)? {
+            if !self.contains(&entry)? && !old_folders::is_waiting(self.drive, entry.node.id)? {
                 self.remove(&entry)?;
             }
         }

@@ -53,6 +53,8 @@ pub struct Commits {
     expected_tokens: Option<(Vec<NodeId>, Vec<u64>)>,
     /// The quotas that commits have to stay within.
     quota_scope: QuotaScope,
+    /// The time and the author that the history records. See [`Commits::backdated`].
+    backdating: Option<(Timestamp, Author)>,
     forwarding_probe: Arc<RwLock<Option<ForwardingProbe>>>,
 }
 
@@ -92,6 +94,7 @@ impl Commits {
             trash_lock: Arc::default(),
             expected_tokens: None,
             quota_scope: QuotaScope::All,
+            backdating: None,
             forwarding_probe: Arc::default(),
         }
     }
@@ -124,6 +127,15 @@ impl Commits {
     pub fn if_unchanged(&self, folders: Vec<NodeId>, tokens: Vec<u64>) -> Self {
         Self {
             expected_tokens: (!folders.is_empty()).then_some((folders, tokens)),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone whose commits go into the history as if `author` had made them at the
+    /// earlier time `at`. This is for a migration that expresses an old change in another way.
+    pub fn backdated(&self, at: Timestamp, author: Author) -> Self {
+        Self {
+            backdating: Some((at, author)),
             ..self.clone()
         }
     }
@@ -535,12 +547,18 @@ impl Commits {
         &self,
         op_id: Option<OpId>,
         preconditions: Vec<Expect>,
-        ops: Vec<Op>,
+        mut ops: Vec<Op>,
         durability: Durability,
     ) -> Result<Committed> {
-        let pending = self.horizon.begin(|| self.clock.now());
-        // Record the time first, so that it is durable whenever the commit is.
-        self.known_time.record_commit(pending.at());
+        let pending = if let Some((at, author)) = &self.backdating {
+            ops.push(Op::SetAuthor(Box::new(author.clone())));
+            self.horizon.begin(|| *at)
+        } else {
+            let pending = self.horizon.begin(|| self.clock.now());
+            // Record the time first, so that it is durable whenever the commit is.
+            self.known_time.record_commit(pending.at());
+            pending
+        };
         self.quota.commit_within_quota(
             &*self.catalog,
             Commit {

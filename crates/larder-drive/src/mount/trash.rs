@@ -4,7 +4,6 @@
 //! in the tree or in the trash.
 
 use super::Mount;
-use crate::acl::{self, Acl};
 use crate::desktop_trash::{ItemId, Trash, TrashItem};
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, database, retry_on_conflict};
@@ -102,16 +101,10 @@ impl Mount {
         Ok(plan)
     }
 
-    fn new_item(&self, id: ItemId, location: Location, mut node: Node) -> Result<TrashItem> {
-        if let Some(acl) = existing(self.drive.catalog().xattr(node.id, acl::ACCESS))? {
-            node.mode = Acl::decode(&acl)?.mode_for_copy(node.mode);
-        }
-        Ok(TrashItem {
-            id,
-            is_unsent: node.is_file() && self.has_unsent_journal(&location)?,
-            location,
-            node,
-        })
+    fn new_item(&self, id: ItemId, location: Location, node: Node) -> Result<TrashItem> {
+        let mut item = TrashItem::new(self.drive.catalog(), id, location, node)?;
+        item.is_unsent = item.node.is_file() && self.has_unsent_journal(&item.location)?;
+        Ok(item)
     }
 
     /// Returns true for a database with an unsent journal. The journal would damage any other

@@ -88,6 +88,8 @@ pub enum ProblemCode {
     CertificateExpiring,
     /// The process's open file limit is too low.
     LowOpenFileLimit,
+    /// Data of an earlier release could not be migrated, and is kept as it was.
+    NotMigrated,
     /// The last attempt to deliver a notification failed.
     NotifyFailing,
     /// The drive has no backup, and no admin has dismissed that.
@@ -99,7 +101,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All codes that this release reports, most urgent first.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Replaced,
         Self::Restored,
         Self::RestorePointView,
@@ -121,6 +123,7 @@ impl ProblemCode {
         Self::NotMounted,
         Self::CertificateExpiring,
         Self::LowOpenFileLimit,
+        Self::NotMigrated,
         Self::NotifyFailing,
         Self::NoBackup,
     ];
@@ -158,6 +161,7 @@ impl ProblemCode {
             Self::NotMounted => "not_mounted",
             Self::CertificateExpiring => "certificate_expiring",
             Self::LowOpenFileLimit => "low_open_file_limit",
+            Self::NotMigrated => "not_migrated",
             Self::NotifyFailing => "notify_failing",
             Self::NoBackup => "no_backup",
             Self::Unknown => "unknown",
@@ -190,7 +194,7 @@ impl ProblemCode {
     pub fn can_dismiss(self) -> bool {
         matches!(
             self,
-            Self::Restored | Self::DiskErrors | Self::CopyLate | Self::NoBackup
+            Self::Restored | Self::DiskErrors | Self::CopyLate | Self::NotMigrated | Self::NoBackup
         )
     }
 }

@@ -28,7 +28,7 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn owner(&self) -> Result<Option<String>> {
-        // In many drives, this saves reading all accounts. Development builds assigned no serials.
+        // In many drives, this saves reading all accounts. Accounts from before 0.1.0 have no serial.
         let admin = larder_core::existing(self.records.user(crate::ADMIN))?;
         if admin.is_some_and(|admin| matches!(admin.record.serial, None | Some(0))) {
             return Ok(Some(crate::ADMIN.to_owned()));

@@ -28,10 +28,10 @@ pub const ADMIN: &str = "admin";
 const MAX_EMAIL_BYTES: usize = 254;
 /// The name of the guard record (a counter that commits use as a precondition) that counts the
 /// admins who can log in. It is created together with the first admin.
-pub(crate) const ADMINS_GUARD: &str = "admins";
+const ADMINS_GUARD: &str = "admins";
 /// The name of the guard record that counts the accounts ever created, so that concurrent requests
 /// cannot create names that resemble each other.
-pub(crate) const ADDED_USERS_GUARD: &str = "added-users";
+const ADDED_USERS_GUARD: &str = "added-users";
 /// Maximum length of a display name, in characters.
 const MAX_DISPLAY_NAME_CHARS: usize = 64;
 
@@ -295,9 +295,14 @@ impl Accounts {
         let added = self.records.guard(ADDED_USERS_GUARD)?;
         self.check_new_name(&account.name)?;
 
+        // Serial 0 makes an account the owner of the server's mount, so it must go to nobody else
+        // if the guard is damaged, or is younger than the first user.
+        let is_uncounted = added.record.count == 0 && self.has_admin()?;
+        let serial = if is_uncounted { 1 } else { added.record.count };
+
         self.projects.add_private(changes, account)?;
-        changes.set_count(&added, added.record.count + 1);
-        account.serial = Some(added.record.count);
+        changes.set_count(&added, serial + 1);
+        account.serial = Some(serial);
         changes.put(account, Precondition::Absent);
         if account.is_active_admin() {
             self.increment_admins(changes)?;

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::Notify;
 
 /// The maximum number of successive moves through which a restore follows a file.
 const MAX_FOLLOWED_MOVES: usize = 8;
@@ -46,6 +47,7 @@ pub struct Drives {
     open_drives: Mutex<HashMap<ProjectNumber, Arc<Drive>>>,
     quota_shares: Cache<ProjectNumber, Arc<QuotaShare>>,
     loss_observer: OnceLock<ProjectLossObserver>,
+    old_trash_arrivals: Notify,
 }
 
 impl Drives {
@@ -67,6 +69,7 @@ impl Drives {
             open_drives: Mutex::default(),
             quota_shares: Cache::default(),
             loss_observer: OnceLock::new(),
+            old_trash_arrivals: Notify::new(),
         });
         drives.attach_forwarding_probe(&deps.home);
         drives
@@ -188,6 +191,12 @@ impl Drives {
             }
         }
         Ok(false)
+    }
+
+    /// Returns the signal that a device has moved something into an old trash folder, which the
+    /// server then migrates. A device may have made the change long before its upgrade.
+    pub fn old_trash_arrivals(&self) -> &Notify {
+        &self.old_trash_arrivals
     }
 
     /// Repairs a damaged chunk from one of the project's devices, if any of them has it.
@@ -334,7 +343,7 @@ impl Drives {
     }
 
     /// Calls `visit` with the record and the drive of each project that has not been purged.
-    fn for_each_project(
+    pub fn for_each_project(
         &self,
         mut visit: impl FnMut(&ProjectRecord, Arc<Drive>) -> Result<()>,
     ) -> Result<()> {

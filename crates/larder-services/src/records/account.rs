@@ -41,8 +41,8 @@ pub struct LinkedIdentity {
 pub struct Account {
     /// The name, which is the key of the record.
     pub name: String,
-    /// Tells this account from a removed one with the same name. `None` if a development build
-    /// created the account. Assigning a serial later would orphan the caches of its devices.
+    /// Tells this account from a removed one with the same name. `None` if the account is from
+    /// before 0.1.0. Assigning a serial later would orphan the caches of its devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) serial: Option<u64>,
     /// The name that other people see, if the user has chosen one. It need not be unique.

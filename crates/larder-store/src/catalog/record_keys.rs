@@ -60,6 +60,9 @@ pub mod settings {
     /// Digests of the settings the server was last started with, keyed by setting name, in JSON.
     pub const STARTUP_SETTINGS: &[u8] = b"started-with";
 
+    /// Which of a server's migrations have finished, and what they could not carry over, in JSON.
+    pub const MIGRATIONS: &[u8] = b"migrations";
+
     /// Returns the key under which the last id range granted to `device` is stored. The value is in
     /// decimal.
     pub fn device_range(device: &str) -> Vec<u8> {

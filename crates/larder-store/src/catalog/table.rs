@@ -17,11 +17,11 @@ pub type RawRecord = (Vec<u8>, Vec<u8>);
 pub enum RawTable {
     /// WebDAV locks by token. Only [`Op::Lock`](super::Op::Lock) changes them.
     Locks = 1,
-    /// Never written. A record in this table identifies a drive that is too old to open.
+    /// Users by name, as 42fa8bcf stored them. A server migrates them to accounts.
     Users = 2,
     /// Settings changed while running.
     Settings = 3,
-    /// Never written, like [`RawTable::Users`].
+    /// Devices by the hash of their token, as 42fa8bcf stored them. A server migrates them to tokens.
     Devices = 4,
     /// The part of the server's catalog that a mirror knows, by folder.
     Mirror = 5,

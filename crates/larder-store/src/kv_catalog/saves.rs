@@ -14,7 +14,7 @@
 
 use super::keys;
 use super::txn::{DeviceTime, Txn};
-use crate::catalog::{Author, Catalog, CatalogChange, RawTable, is_backup_name};
+use crate::catalog::{Author, Catalog, CatalogChange, Op, RawTable, is_backup_name};
 use larder_core::{ErrorKind, Location, NameTiming, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, HashSet};
@@ -92,6 +92,16 @@ pub fn successor(catalog: &dyn Catalog, node: NodeId, at: &Location) -> Result<O
 pub fn were_recorded_at(catalog: &dyn Catalog, time: Timestamp) -> Result<bool> {
     let begin: Option<Timestamp> = decode_intact(catalog.record(TABLE, BEGIN_KEY))?;
     Ok(begin.is_some_and(|begin| begin <= time))
+}
+
+/// Returns the operation that lets the records begin at `time`, instead of with the first commit
+/// that removes a name.
+pub fn begin_op(time: Timestamp) -> Op {
+    Op::SetRecord {
+        table: TABLE,
+        key: BEGIN_KEY.to_vec(),
+        value: Some(keys::encode(&time)),
+    }
 }
 
 /// Returns true if a change at the time `next` can continue a save that began at `first`.

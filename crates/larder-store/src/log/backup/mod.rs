@@ -107,10 +107,10 @@ enum AutomaticCheck {
 /// Returns true if the data directory `folder` is attached to a backup. It can then only be opened
 /// with that backup.
 pub fn has_backup(folder: &Path) -> bool {
+    let disk = Disk::new(folder.to_owned(), None);
     // Only a store with a backup has format version 4.
-    let superblock = || Disk::new(folder.to_owned(), None).superblock();
-    folder.join(local::FILE_NAME).exists()
-        || matches!(superblock(), Ok(Some(found)) if found.version == Version::Four)
+    folder.join(local::stored_name(&disk)).exists()
+        || matches!(disk.superblock(), Ok(Some(found)) if found.version == Version::Four)
 }
 
 /// Returns a stand-in for the backup of a data directory that has lost its state file, or `None` if
@@ -526,7 +526,8 @@ impl LogBackup {
         // a crash in between, the store is simply still attached.
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
-        self.context.remote.disk.remove(local::FILE_NAME)?;
+        let disk = &self.context.remote.disk;
+        disk.remove(local::stored_name(disk))?;
         self.context.remote.disk.remove(local::FETCH_MARKER)?;
         self.context.remote.disk.sync_root()?;
         Ok(lost)

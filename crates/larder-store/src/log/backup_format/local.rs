@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "backup-state";
+/// The name of the file up to 6d78432d. Only a primary renames it, so a standby, a view of a restore
+/// point and an export may still find it under this name.
+const FORMER_FILE_NAME: &str = "copy-state";
 /// An empty file that exists from a restore or a failover until the data is back on the disk, or
 /// until the drive offloads something.
 pub(crate) const FETCH_MARKER: &str = "backup-fetch";
@@ -60,7 +63,7 @@ impl LocalState {
     /// # Errors
     /// `Corrupt` if it is damaged, and errors of the disk.
     pub(crate) fn load(disk: &Disk) -> Result<Option<Self>> {
-        let Some(bytes) = disk.read(FILE_NAME)? else {
+        let Some(bytes) = disk.read(stored_name(disk))? else {
             return Ok(None);
         };
         match bytes.split_last_chunk() {
@@ -82,7 +85,17 @@ impl LocalState {
             manifest::encode(&(self, &self.catch_up))
         };
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-        disk.replace(FILE_NAME, &bytes)
+        disk.replace(stored_name(disk), &bytes)
+    }
+}
+
+/// Returns the name that the file has on `disk`, or will get there.
+pub(crate) fn stored_name(disk: &Disk) -> &'static str {
+    let folder = disk.base().unwrap_or(disk.root());
+    if !folder.join(FILE_NAME).exists() && folder.join(FORMER_FILE_NAME).exists() {
+        FORMER_FILE_NAME
+    } else {
+        FILE_NAME
     }
 }
 
