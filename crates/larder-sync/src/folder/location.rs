@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The file in the pair's data directory that holds its [`PairLocation`].
-const LOCATION_FILE: &str = "location.json";
+pub const LOCATION_FILE: &str = "location.json";
 /// The maximum number of recorded paths. The first path is never dropped.
 const MAX_PATHS: usize = 32;
 
@@ -69,6 +69,12 @@ pub struct PairLocation {
 }
 
 impl PairLocation {
+    /// Describes a pair whose server folder has only been at `path`.
+    pub fn new(marker: String, path: DrivePath) -> Self {
+        let paths = RemotePaths(vec![path]);
+        Self { marker, paths }
+    }
+
     /// Reads the record in a pair's data directory. It is empty before the first run.
     ///
     /// # Errors
@@ -87,7 +93,10 @@ impl PairLocation {
     }
 
     /// Stores the record, unless it is unchanged.
-    pub(super) fn save(&self, data_dir: &Path) -> Result<()> {
+    ///
+    /// # Errors
+    /// Same as [`PairLocation::read`].
+    pub fn save(&self, data_dir: &Path) -> Result<()> {
         if *self == Self::read(data_dir)? {
             return Ok(());
         }

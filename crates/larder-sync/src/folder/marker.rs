@@ -3,10 +3,14 @@
 //! The first line is a random id. The second line is the *generation*, which advances before the
 //! journal records anything about an item. A marker with an older generation than the journal's
 //! therefore comes from a backup, whose missing and outdated files are not the user's changes.
+//!
+//! Up to 6d78432d, the marker was a file with the name of [`MARKER_DIR`], and had no generation. A
+//! run moves it, because the folder's disk may be missing when the device is migrated.
 
-use super::root::{LocalRoot, MARKER_DIR, MARKER_FILE};
+use super::root::{LocalRoot, MARKER_DIR, MARKER_FILE, TRASH, hide_from_git};
 use larder_core::{Error, Result, Timestamp};
-use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::TreePath;
+use larder_policy::folder_sync::path::{join, name, parent};
 use larder_store::log::Disk;
 use rustix::fs::{Mode, OFlags, openat};
 use std::fs::File;
@@ -18,6 +22,8 @@ use std::path::Path;
 /// The file in the pair's data directory with the birth time of the marker file, which changes if
 /// the local folder is replaced by a copy.
 const BIRTH_FILE: &str = "marker-birth";
+/// The folder that becomes [`MARKER_DIR`] once a marker file with that name has moved into it.
+const STAGING_DIR: &str = ".larder-sync-upgrade";
 /// The number of bytes that are read from a marker file. A valid file has 54.
 const MAX_MARKER_BYTES: u64 = 128;
 
@@ -101,9 +107,49 @@ impl Marker {
     }
 }
 
-/// Returns true if the marker file is not the file that [`record_birth`] last saw.
-pub(super) fn is_copy(root: &LocalRoot, data_dir: &Path) -> bool {
-    std::fs::read_to_string(data_dir.join(BIRTH_FILE)).ok() != Some(birth(root))
+/// Returns whether the marker file is the file that [`record_birth`] last saw, or `None` if no birth
+/// time is recorded.
+pub(super) fn is_original(root: &LocalRoot, data_dir: &Path) -> Option<bool> {
+    let recorded = std::fs::read_to_string(data_dir.join(BIRTH_FILE)).ok()?;
+    Some(recorded == birth(root))
+}
+
+/// Moves a marker file into [`MARKER_DIR`], unless it is there. The file keeps its birth time, and
+/// can be read after each step.
+pub(super) fn move_into_folder(root: &LocalRoot) -> io::Result<()> {
+    let path = locate(root);
+    if parent(&path) == MARKER_DIR.as_bytes() {
+        return Ok(());
+    }
+
+    let staging = STAGING_DIR.as_bytes();
+    root.make_folders(staging)?;
+    let staged = join(staging, MARKER_FILE.as_bytes());
+    if path != staged {
+        root.entry(&path)?.rename(&root.entry(&staged)?)?;
+        root.sync_names([staged, path].iter())?;
+    }
+
+    for folder in [staging, TRASH.as_bytes()] {
+        // This fails if there is no trash, or if the folder is hidden already.
+        let _ = root
+            .folder(folder)
+            .and_then(|folder| hide_from_git(&folder));
+    }
+    root.entry(staging)?
+        .rename(&root.entry(MARKER_DIR.as_bytes())?)?;
+    root.sync_names([MARKER_DIR.into()].iter())
+}
+
+/// Returns the path that the marker file has, or should have.
+fn locate(root: &LocalRoot) -> TreePath {
+    let stat = |path: &[u8]| root.entry(path).and_then(|entry| entry.stat());
+    let staged = join(STAGING_DIR.as_bytes(), MARKER_FILE.as_bytes());
+    match stat(MARKER_DIR.as_bytes()) {
+        Ok(found) if found.kind.is_file() => MARKER_DIR.into(),
+        Err(_) if stat(&staged).is_ok() => staged,
+        _ => join(MARKER_DIR.as_bytes(), MARKER_FILE.as_bytes()),
+    }
 }
 
 /// Records the birth time of the marker file in the pair's data directory.
@@ -113,8 +159,7 @@ pub(super) fn record_birth(root: &LocalRoot, data_dir: &Path) -> Result<()> {
 
 /// Returns the birth time of the marker file as text, which is empty if the file is missing.
 fn birth(root: &LocalRoot) -> String {
-    let path = join(MARKER_DIR.as_bytes(), MARKER_FILE.as_bytes());
-    match root.entry(&path).and_then(|entry| entry.stat()) {
+    match root.entry(&locate(root)).and_then(|entry| entry.stat()) {
         Ok(stat) => stat.change_token.id.generation.to_string(),
         Err(_) => String::new(),
     }
@@ -122,8 +167,9 @@ fn birth(root: &LocalRoot) -> String {
 
 fn open(root: &LocalRoot, access: OFlags) -> io::Result<File> {
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let dir = root.folder(MARKER_DIR.as_bytes())?;
-    Ok(openat(dir, MARKER_FILE, flags, Mode::empty())?.into())
+    let path = locate(root);
+    let dir = root.folder(parent(&path))?;
+    Ok(openat(dir, name(&path), flags, Mode::empty())?.into())
 }
 
 fn io_error(e: io::Error) -> Error {

@@ -65,8 +65,8 @@ mod writer;
 pub use conflicts::{
     FolderConflict, FolderConflictKind, conflict_records, folder_conflict_at, folder_conflicts,
 };
-pub use journal::is_syncing;
-pub use location::PairLocation;
+pub use journal::{JournalOwner, has_journal, is_syncing};
+pub use location::{LOCATION_FILE, PairLocation};
 pub use own_files::OwnFiles;
 pub use pair::{FolderDeps, FolderSettings};
 pub use preview::Preview;

@@ -639,7 +639,7 @@ pub(super) fn tree_size(folder: &Path) -> u64 {
 }
 
 /// Writes a [`GITIGNORE`] file that covers all of `folder`. Source: gitignore(5).
-fn hide_from_git(folder: &OwnedFd) -> io::Result<()> {
+pub(super) fn hide_from_git(folder: &OwnedFd) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let file = fs::openat(folder, GITIGNORE, flags, Mode::RUSR | Mode::WUSR)?;
     std::fs::File::from(file).write_all(b"*\n")

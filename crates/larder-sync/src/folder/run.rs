@@ -234,6 +234,10 @@ impl FolderSync {
         location.save(&self.deps.data_dir)?;
         *self.remote_path.lock() = location.paths.current();
 
+        // The marker also works where it is, for example on a disk that is full or read-only.
+        if let Err(error) = marker::move_into_folder(&root) {
+            tracing::debug!(%error, "cannot move the marker file");
+        }
         self.adopt_copy(&root)?;
 
         let tracker = RunTracker::new(report);
@@ -283,11 +287,18 @@ impl FolderSync {
     /// common state of its items without their ids. They are then matched by path and content, once.
     pub(super) fn copied_items(&self, root: &LocalRoot) -> Vec<(TreePath, CommonState)> {
         let mut items = Vec::new();
-        if !marker::is_copy(root, &self.deps.data_dir) {
+        let journal = self.journal.lock();
+        // Early releases did not record the marker's birth time. A copy keeps no item's id.
+        let has_kept_id = |(path, base): (&TreePath, &CommonState)| {
+            let found = root.entry(path).and_then(|entry| entry.stat());
+            found.is_ok_and(|found| found.change_token.id == base.local.id)
+        };
+        let is_original = marker::is_original(root, &self.deps.data_dir);
+        if is_original.unwrap_or_else(|| journal.all().any(has_kept_id)) {
             return items;
         }
 
-        for (path, base) in self.journal.lock().all() {
+        for (path, base) in journal.all() {
             let mut base = base.clone();
             base.local.id = ItemId::default();
             items.push((path.clone(), base));
@@ -297,7 +308,7 @@ impl FolderSync {
 
     /// Records the result of [`FolderSync::copied_items`].
     fn adopt_copy(&self, root: &LocalRoot) -> Result<()> {
-        if !marker::is_copy(root, &self.deps.data_dir) {
+        if marker::is_original(root, &self.deps.data_dir) == Some(true) {
             return Ok(());
         }
 

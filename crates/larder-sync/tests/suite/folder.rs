@@ -12,6 +12,7 @@ mod interrupted;
 mod listing;
 mod merges;
 mod moved;
+mod old_marker;
 mod patterns;
 mod pauses;
 mod restores;

@@ -7,6 +7,7 @@
 //!
 //! A database would gain nothing, because every run reads the entire state.
 
+mod first_format;
 mod hard_links;
 mod record;
 mod times;
@@ -90,6 +91,47 @@ impl Drop for Journal {
 pub fn is_syncing(data_dir: &Path) -> bool {
     let lock = File::open(data_dir.join(LOCK_FILE));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+}
+
+/// Returns true if a run has recorded anything in the data directory `data_dir`.
+pub fn has_journal(data_dir: &Path) -> bool {
+    let found = data_dir.join(JOURNAL_FILE).metadata();
+    found.is_ok_and(|found| found.len() > 0)
+}
+
+/// The folders that a journal belongs to.
+pub struct JournalOwner {
+    /// The project's id.
+    pub project: String,
+    /// The id in the local folder's marker file.
+    pub marker: String,
+}
+
+impl JournalOwner {
+    /// Reads the whole journal in `data_dir`, without changing it.
+    ///
+    /// # Errors
+    /// `Unsupported` if another version of Larder wrote it, `Corrupt` if it names no folders, or any
+    /// local I/O error.
+    pub fn read(data_dir: &Path) -> Result<Self> {
+        let file = data_dir.join(JOURNAL_FILE);
+        let bytes = std::fs::read(&file).map_err(|e| Error::io(file.display().to_string(), e))?;
+
+        let mut owner = None;
+        let mut rest = &bytes[..];
+        while let Some((payload, tail)) = split_transaction(rest) {
+            for record in decode_records(payload).ok_or_else(|| unsupported_error(data_dir))? {
+                if let JournalRecord::Pair(Pair {
+                    project, marker, ..
+                }) = record
+                {
+                    owner = Some(Self { project, marker });
+                }
+            }
+            rest = tail;
+        }
+        owner.ok_or_else(|| Error::corrupt(format!("{} is damaged", file.display())))
+    }
 }
 
 /// Returns the error for a journal in `data_dir` that this version cannot read.
@@ -269,7 +311,11 @@ impl Journal {
             }
             JournalRecord::Generation(generation) => self.generation = generation,
             JournalRecord::Reserved(_) => {}
-            JournalRecord::OldSynced(never) => match never {},
+            JournalRecord::FirstSynced(path, synced) => {
+                self.apply(JournalRecord::Synced(path, synced.into()));
+                // The same patterns excluded less then. For example, the ignore file was synced.
+                self.pair.patterns_hash = Pair::default().patterns_hash;
+            }
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
             JournalRecord::Begun(path, step) => {
@@ -535,7 +581,7 @@ mod tests {
         let file = data_dir.path().join(JOURNAL_FILE);
         let known = encode_transaction(&[synced("a")]);
 
-        // A record of an unknown kind, an `OldSynced` record, and a `Forgotten` record with an
+        // A record of an unknown kind, a `FirstSynced` record that is cut short, and a `Forgotten` record with an
         // extra field.
         for payload in [[1, 127, 0, 0], [1, 0, 0, 0], [1, 1, 0, 7]] {
             let checksum = crc32c::crc32c(&payload).to_le_bytes();

@@ -5,7 +5,10 @@
 //! | 4 | length of a transaction, little endian |
 //! | 4 | CRC-32C of the transaction, little endian |
 //! | | the transaction: a list of [`JournalRecord`], in the format of postcard |
+//!
+//! The journal has the version of the directory that holds all sync state, which the caller checks.
 
+use super::first_format::FirstCommonState;
 use larder_core::{Cursor, NodeId, OpId, OutboxStep, Timestamp};
 use larder_policy::folder_sync::{
     ChangeToken, CommonState, FolderTimes, ItemId, SideState, TreePath,
@@ -17,9 +20,8 @@ use std::collections::BTreeMap;
 /// the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum JournalRecord {
-    /// The index that `Synced` had with an earlier layout of `CommonState`. It never decodes, so
-    /// that such a journal is rejected rather than misread.
-    OldSynced(Undecodable),
+    /// `Synced` in the layout of earlier releases.
+    FirstSynced(TreePath, FirstCommonState),
     /// Neither side has the path.
     Forgotten(TreePath),
     /// An item was moved, along with its descendants.
@@ -28,7 +30,7 @@ pub(crate) enum JournalRecord {
     Pair(Pair),
     /// The position up to which the server's changes were read.
     FeedPosition(FeedPosition),
-    /// Never written. Removing it would change the stored indexes of the variants below.
+    /// The node ids that 62f1a01b had reserved for the folder. Their range is no longer used.
     Reserved(Vec<u8>),
     /// The on-disk alias for the last component of a path, or `None` if the real name is in use
     /// again.
@@ -48,17 +50,17 @@ pub(crate) enum JournalRecord {
     Synced(TreePath, CommonState),
 }
 
-/// A type without values, for which decoding always fails.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Undecodable {}
-
 impl JournalRecord {
     /// Returns true if the record changes which items the local folder is known to have, or will do
     /// so once its step completes.
     pub(crate) fn changes_items(&self) -> bool {
         matches!(
             self,
-            Self::Synced(..) | Self::Forgotten(_) | Self::Moved { .. } | Self::Begun(..)
+            Self::Synced(..)
+                | Self::FirstSynced(..)
+                | Self::Forgotten(_)
+                | Self::Moved { .. }
+                | Self::Begun(..)
         )
     }
 }
@@ -103,7 +105,7 @@ pub(crate) struct Pair {
     pub(crate) folder: ItemId,
     /// Whether extended attributes are synced.
     pub(crate) with_xattrs: bool,
-    /// A hash of the exclude patterns.
+    /// A hash of the exclude patterns. If it differs, a run compares everything again.
     pub(crate) patterns_hash: u64,
 }
 
