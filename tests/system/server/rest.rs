@@ -1,8 +1,8 @@
 //! Tests the REST API of a running server, as used by applications and by local and remote CLI
 //! commands.
 
-mod legacy_specs;
 mod spec_clients;
+mod specs;
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;

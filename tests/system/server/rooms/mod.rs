@@ -1,8 +1,8 @@
 //! Tests rooms on a running server, over real connections.
 
 mod downloads;
-mod legacy_spec;
 mod participant;
+mod spec;
 
 use crate::support::http::{Client, JSON};
 use crate::support::rates::{self, Transfer};

@@ -1,4 +1,4 @@
-//! Tests compatibility with applications written against earlier API specifications.
+//! Tests the endpoints of the specifications that Larder implements.
 //!
 //! Requests are sent as those documents show them, and responses must have the documented fields
 //! with the same types. Only the URL, the credentials and the hashes differ. The hashes have to
