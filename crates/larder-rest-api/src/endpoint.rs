@@ -86,9 +86,6 @@ pub(crate) struct Endpoint {
     pub(crate) is_idempotent: bool,
     /// True if the request can run as a background job, for clients that do not want to wait.
     pub(crate) can_run_as_job: bool,
-    /// True if this endpoint duplicates another one, because the Sync/Transfer or the Progressive
-    /// Sync specification requires it. See `docs/guide/compatibility.md`.
-    pub(crate) is_deprecated: bool,
     /// Memory that a request needs beyond a few KiB, in bytes.
     pub(crate) memory_bytes: usize,
     pub(crate) handler: Handler,
@@ -141,37 +138,21 @@ impl Endpoint {
             returns: ResponseKind::Single(204, None),
             is_idempotent: false,
             can_run_as_job: false,
-            is_deprecated: false,
             memory_bytes: 0,
             handler,
             on_drive: None,
         }
     }
 
-    /// Returns a deprecated alias of this endpoint at the path that a specification requires.
-    pub(crate) const fn deprecated_path(self, path: &'static str) -> Self {
-        Self {
-            path,
-            is_deprecated: true,
-            ..self
-        }
+    /// Returns this endpoint at the path that a specification requires. See
+    /// `docs/guide/compatibility.md`.
+    pub(crate) const fn at_path(self, path: &'static str) -> Self {
+        Self { path, ..self }
     }
 
-    /// Returns a deprecated alias of this endpoint with the method that a specification requires.
-    pub(crate) const fn deprecated_method(self, method: &'static str) -> Self {
-        Self {
-            method,
-            is_deprecated: true,
-            ..self
-        }
-    }
-
-    /// Marks the endpoint as superseded by a newer one.
-    pub(crate) const fn deprecated(self) -> Self {
-        Self {
-            is_deprecated: true,
-            ..self
-        }
+    /// Returns this endpoint with the method that a specification requires.
+    pub(crate) const fn with_method(self, method: &'static str) -> Self {
+        Self { method, ..self }
     }
 
     /// Lets users call the endpoint before they have set up a required second factor.

@@ -81,9 +81,6 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         "responses": responses(endpoint, schemas),
         "security": endpoint.access.security(),
     });
-    if endpoint.is_deprecated {
-        operation["deprecated"] = json!(true);
-    }
 
     if let Some(schema_of) = endpoint.takes {
         let mut schema = schema_of(schemas);

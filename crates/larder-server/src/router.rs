@@ -100,7 +100,7 @@ impl HttpService {
         connection.set_tunneled(self.guard.is_tunneled(&request, peer, client));
         let id = new_request_id();
         request.headers_mut().insert(REQUEST_ID, id.clone());
-        rooms::rewrite_legacy_path(&mut request);
+        rooms::add_api_prefix(&mut request);
 
         // These describe the URL that the client used, which classification may rewrite.
         let path = request.uri().path();

@@ -151,7 +151,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         Admin,
         server::dismiss,
     )
-    .summary("Takes the problem `disk_errors`, `copy_late` or `no_backup` off the server's list."),
+    .summary("Takes a problem that can be dismissed, such as `no_backup`, off the server's list."),
     Endpoint::new("GET", "/api/me", User, users::me)
         .before_enrollment()
         .summary("Returns the current user.")
@@ -460,9 +460,9 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     .body_limit(folder::LOOKUP_BODY_BYTES, folder::LOOKUP_MEMORY_BYTES)
     .returns::<folder::EntriesFound>(200),
     CHANGES,
-    CHANGES.deprecated_path("/api/projects/{project}/files/update"),
+    CHANGES.at_path("/api/projects/{project}/files/update"),
     REQUEST_FILE,
-    REQUEST_FILE.deprecated_path("/api/projects/{project}/files/download"),
+    REQUEST_FILE.at_path("/api/projects/{project}/files/download"),
     Endpoint::new(
         "GET",
         "/api/projects/{project}/transfers",
@@ -526,7 +526,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     )
     .returns_archive(),
     FOLDER,
-    FOLDER.deprecated_path("/api/projects/{project}/files-paginated"),
+    FOLDER.at_path("/api/projects/{project}/files-paginated"),
     Endpoint::new("GET", "/api/projects/{project}/search", READ, search::find)
         .summary("Finds files and folders by words in their name, ignoring case and accents.")
         .query(&[("q", RequiredText, "The text to search for in names.")])
@@ -581,7 +581,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     history::CANCEL_JOB,
     history::REMOVE_JOB,
     EVENTS,
-    EVENTS.deprecated_path("/api/projects/{project}/project_events"),
+    EVENTS.at_path("/api/projects/{project}/project_events"),
     Endpoint::new(
         "GET",
         "/api/projects/{project}/ws",

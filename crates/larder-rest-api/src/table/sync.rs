@@ -233,25 +233,23 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     CLAIM_RUN,
     REPORT_RUN,
     // The URLs of the Progressive Sync specification.
-    START_UPLOAD.deprecated_path("/api/sync/upload/start"),
-    STORE_CHUNK.deprecated_path("/api/sync/upload/{id}/chunk/{number}"),
-    SHOW_UPLOAD.deprecated_path("/api/sync/upload/{id}/progress"),
+    START_UPLOAD.at_path("/api/sync/upload/start"),
+    STORE_CHUNK.at_path("/api/sync/upload/{id}/chunk/{number}"),
+    SHOW_UPLOAD.at_path("/api/sync/upload/{id}/progress"),
     RESUME_UPLOAD
-        .deprecated_method("POST")
-        .deprecated_path("/api/sync/upload/{id}/resume"),
-    CANCEL_UPLOAD.deprecated_path("/api/sync/upload/{id}"),
+        .with_method("POST")
+        .at_path("/api/sync/upload/{id}/resume"),
+    CANCEL_UPLOAD.at_path("/api/sync/upload/{id}"),
     Endpoint::new("GET", "/api/sync/bandwidth/limit", User, bandwidth::show)
         .summary("Returns the bandwidth limits for all of the caller's devices combined.")
-        .returns::<bandwidth::BandwidthLimits>(200)
-        .deprecated(),
+        .returns::<bandwidth::BandwidthLimits>(200),
     Endpoint::new("POST", "/api/sync/bandwidth/limit", User, bandwidth::set)
         .summary(
             "Sets the bandwidth limits for all of the caller's devices combined, unless an admin \
              has set them.",
         )
         .takes::<bandwidth::NewBandwidthLimits>()
-        .returns::<bandwidth::BandwidthLimits>(200)
-        .deprecated(),
+        .returns::<bandwidth::BandwidthLimits>(200),
     Endpoint::new(
         "GET",
         "/api/sync/selective/list/{id}",
@@ -260,8 +258,7 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     )
     .summary("Returns which folders a device shows and hides.")
     .query(&[PROJECT])
-    .returns::<selective::Selection>(200)
-    .deprecated(),
+    .returns::<selective::Selection>(200),
     Endpoint::new(
         "POST",
         "/api/sync/selective/configure",
@@ -271,10 +268,9 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     .summary("Sets which folders a device shows and hides. Its other rules are preserved.")
     .takes::<selective::NewSelection>()
     .body_limit(selective::BODY_BYTES, selective::MEMORY_BYTES)
-    .returns::<selective::Selection>(200)
-    .deprecated(),
-    ADD_SCHEDULE.deprecated_path("/api/sync/schedule/create"),
-    LIST_SCHEDULES.deprecated_path("/api/sync/schedule/list"),
+    .returns::<selective::Selection>(200),
+    ADD_SCHEDULE.at_path("/api/sync/schedule/create"),
+    LIST_SCHEDULES.at_path("/api/sync/schedule/list"),
     Endpoint::new(
         "POST",
         "/api/sync/schedule/{id}/disable",
@@ -282,6 +278,5 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         schedules::disable,
     )
     .summary("Disables a schedule, and cancels its run.")
-    .returns::<messages::ScheduleEntry>(200)
-    .deprecated(),
+    .returns::<messages::ScheduleEntry>(200),
 ];

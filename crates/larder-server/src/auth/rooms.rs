@@ -14,7 +14,7 @@ use larder_rest_proto::ROOM_TOKEN_HEADER;
 
 /// Prefixes the path of a file transfer call with `/api`, which the Chunked File Transfer
 /// specification omits.
-pub(crate) fn rewrite_legacy_path<B>(request: &mut Request<B>) {
+pub(crate) fn add_api_prefix<B>(request: &mut Request<B>) {
     if let Some(room_path) = request.uri().path().strip_prefix("/rooms/")
         && let Some((_room, call)) = room_path.split_once('/')
         && call.starts_with("file-transfer")

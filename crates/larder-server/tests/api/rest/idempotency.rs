@@ -16,12 +16,17 @@ const RESTORE: &str = "/api/projects/home/versions/restore";
 ///   binary's `people/sessions.rs`.
 /// - The `files` module tests restoring deleted and replaced files.
 /// - The `schedules` module tests triggering a run.
-const TESTED_ELSEWHERE: [&str; 5] = [
+/// - The last four are other URLs of endpoints that [`creations`] lists.
+const TESTED_ELSEWHERE: [&str; 9] = [
     "/api/tus",
     "/api/auth/totp/confirm",
     "/api/projects/{project}/trash/{id}/restore",
     "/api/projects/{project}/versions/restore",
     "/api/schedules/{id}/runs",
+    "/api/projects/{project}/files/download",
+    "/api/projects/{project}/files/update",
+    "/api/sync/schedule/create",
+    "/api/sync/upload/start",
 ];
 
 /// Endpoints that create nothing, or nothing that could be duplicated. Add a new endpoint here only
@@ -65,6 +70,12 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
     "/api/projects/{project}/undo",
     // A retry with the same number replaces the chunk.
     "/api/uploads/{id}/chunks/{number}",
+    "/api/sync/upload/{id}/chunk/{number}",
+    // These set a state, so a retry changes nothing.
+    "/api/sync/upload/{id}/resume",
+    "/api/sync/bandwidth/limit",
+    "/api/sync/selective/configure",
+    "/api/sync/schedule/{id}/disable",
     // A repeated command finds its work already done.
     "/api/devices/{id}/commands",
     "/api/devices/current/runs",
@@ -201,9 +212,7 @@ fn each_post_that_creates_something_accepts_a_key() {
         .as_object()
         .expect("the document has paths")
     {
-        // Skip deprecated paths, which are aliases of other endpoints.
-        let post = Some(&operations["post"]).filter(|post| post["deprecated"] != true);
-        let Some(parameters) = post.and_then(|post| post["parameters"].as_array()) else {
+        let Some(parameters) = operations["post"]["parameters"].as_array() else {
             continue;
         };
         let accepts_key = parameters
