@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 /// Larder's commands and options, each with the words that other programs use for it.
 const SYNONYMS: &[(&str, &[&str])] = &[
     ("up", &["start", "serve", "server", "run", "init"]),
-    ("stop", &["quit", "shutdown", "kill"]),
+    ("stop", &["quit", "shutdown", "down", "kill"]),
     ("status", &["info"]),
     ("copy", &["cp", "upload", "download", "get", "put"]),
     ("search", &["find"]),

@@ -282,8 +282,7 @@ impl SocketTask {
     }
 }
 
-/// Returns true if this device has lost access, the server does not support peers, or a proxy does
-/// not support WebSockets.
+/// Returns true if this device has lost access, or if a proxy does not support WebSockets.
 fn is_rejection(kind: ErrorKind) -> bool {
     matches!(
         kind,

@@ -16,7 +16,6 @@ pub enum NetworkMode {
     Metered,
     /// No content moves in either direction. Names stay up to date, so that the device can still be
     /// resumed from the web app.
-    #[serde(alias = "offline")]
     Paused,
 }
 

@@ -9,9 +9,8 @@
 //! parses.
 //!
 //! # Compatibility
-//! Servers and devices are upgraded independently. A newly added field therefore needs a default
-//! for deserialization, and must be omitted from requests that do not use it. Devices must also
-//! accept responses that contain enum values from newer releases; see [`words`].
+//! A server is upgraded before its devices, so a new field in a request needs a default. Devices
+//! must accept responses that contain enum values from newer releases; see [`words`].
 //!
 //! # Example
 //! ```

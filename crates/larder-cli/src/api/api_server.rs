@@ -72,8 +72,7 @@ pub struct RunningServer {
     pub fingerprint: Option<String>,
 }
 
-/// A REST API object as returned by a server. Fields that an older server omits get their default
-/// values.
+/// A REST API object as returned by a server.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub struct ApiObject<T> {
@@ -85,13 +84,11 @@ pub struct ApiObject<T> {
     pub fields: Map<String, Value>,
 }
 
-impl<'de, T: Default + Serialize + DeserializeOwned> Deserialize<'de> for ApiObject<T> {
+impl<'de, T: DeserializeOwned> Deserialize<'de> for ApiObject<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let fields: Map<String, Value> = Map::deserialize(deserializer)?;
-        let mut filled = Map::deserialize(json!(T::default())).map_err(D::Error::custom)?;
-        filled.extend(fields.clone());
         Ok(Self {
-            entry: T::deserialize(&filled).map_err(D::Error::custom)?,
+            entry: T::deserialize(&fields).map_err(D::Error::custom)?,
             fields,
         })
     }
@@ -132,7 +129,7 @@ impl CliContext {
     /// Prints a REST API object, either as JSON or formatted by `format`.
     pub fn show_entry<T>(&self, response: &Value, format: impl FnOnce(T) -> String) -> Result<()>
     where
-        T: Default + Serialize + DeserializeOwned,
+        T: DeserializeOwned,
     {
         self.show(response, |object: ApiObject<T>| format(object.entry))
     }
@@ -140,7 +137,7 @@ impl CliContext {
     /// Prints a list of REST API objects, either as JSON or formatted by `format`.
     pub fn show_entries<T>(&self, response: &Value, format: fn(&[T]) -> String) -> Result<()>
     where
-        T: Default + Serialize + DeserializeOwned,
+        T: DeserializeOwned,
     {
         self.show(response, |objects: Vec<ApiObject<T>>| {
             format(&Vec::from_iter(
@@ -609,11 +606,20 @@ fn method_and_body(call: &RestCall) -> (http::Method, Vec<u8>) {
     (method, body)
 }
 
+/// Returns an object with the given fields, and with default values for all others.
 #[cfg(test)]
-pub fn entry<T: Default + Serialize + DeserializeOwned>(response: Value) -> T {
-    client::decode::<ApiObject<T>>(&response)
-        .expect("the response is valid")
-        .entry
+pub fn object<T: Default + Serialize + DeserializeOwned>(fields: Value) -> ApiObject<T> {
+    let fields = Map::deserialize(fields).expect("the fields are an object");
+    let mut filled = Map::deserialize(json!(T::default())).expect("the type is an object");
+    filled.extend(fields.clone());
+    let entry = T::deserialize(filled).expect("the fields are valid");
+    ApiObject { entry, fields }
+}
+
+/// Like [`object`], without the raw fields.
+#[cfg(test)]
+pub fn entry<T: Default + Serialize + DeserializeOwned>(fields: Value) -> T {
+    object(fields).entry
 }
 
 #[cfg(test)]

@@ -215,14 +215,11 @@ pub fn format_run_summary(result: &RunResult) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn api_event(event: Value) -> ApiObject<Event> {
-        client::decode(&event).expect("the event is valid")
-    }
+    use crate::api::api_server::object;
 
     #[test]
     fn lists_events_and_the_cursor_for_the_next_page() {
-        let event = api_event(json!({
+        let event = object::<Event>(json!({
             "time": "now",
             "actor": "(operator)",
             "address": null,
@@ -230,7 +227,7 @@ mod tests {
             "project": "home",
             "object": "anna",
         }));
-        let joined = api_event(json!({
+        let joined = object::<Event>(json!({
             "time": "now",
             "actor": "anna",
             "event": "member-set",
@@ -238,7 +235,7 @@ mod tests {
             "project_name": "photos",
             "object": "ben",
         }));
-        let changed = api_event(json!({
+        let changed = object::<Event>(json!({
             "time": "earlier",
             "actor": "anna",
             "address": "::1",
@@ -249,7 +246,7 @@ mod tests {
             "settings": ["quota", "name"],
             "purged_at": "then",
         }));
-        let purged = api_event(json!({
+        let purged = object::<Event>(json!({
             "time": "earlier",
             "actor": "(server)",
             "event": "project-purged",
@@ -271,7 +268,7 @@ mod tests {
 
     #[test]
     fn failed_login_is_listed_with_its_reason() {
-        let event = api_event(json!({
+        let event = object::<Event>(json!({
             "time": "now",
             "event": "log-in-failed",
             "reason": "wrong-password",

@@ -114,6 +114,7 @@ fn format_results(matches: &[Match], has_more: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::api_server::object;
 
     #[test]
     fn rejects_a_limit_of_zero() {
@@ -131,14 +132,13 @@ mod tests {
 
     #[test]
     fn files_are_listed_with_their_paths() {
-        let found = json!([
-            { "path": "Photos", "type": "folder", "size": 0, "modified_at": "now" },
-            { "path": "Photos/a\u{1b}.jpg", "type": "file", "size": 5, "modified_at": "then" },
-        ]);
-        let found: Vec<ApiObject<FileEntry>> =
-            serde_json::from_value(found).expect("the list is valid");
+        let found = [
+            json!({ "path": "Photos", "type": "folder", "size": 0, "modified_at": "now" }),
+            json!({ "path": "Photos/a\u{1b}.jpg", "type": "file", "size": 5, "modified_at": "then" }),
+        ];
         let found: Vec<Match> = found
             .into_iter()
+            .map(object::<FileEntry>)
             .map(|file| (file.entry.path.clone(), file))
             .collect();
         assert_eq!(

@@ -166,6 +166,7 @@ fn format_transfers(transfers: &[ApiObject<TransferEntry>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::api_server::object;
 
     #[test]
     fn transfers_are_listed_with_time_remaining() {
@@ -180,8 +181,7 @@ mod tests {
             "eta_seconds": 2,
         });
         let failed = json!({ "id": "80", "status": "failed", "error_message": "no device" });
-        let decoded = |transfer| serde_json::from_value(transfer).expect("the transfer is valid");
-        let transfers: [ApiObject<TransferEntry>; 2] = [film, failed].map(decoded);
+        let transfers: [ApiObject<TransferEntry>; 2] = [film, failed].map(object);
         assert_eq!(
             format_transfers(&transfers),
             "ID  State        Done  Size     Speed      Left  File\n\

@@ -268,7 +268,7 @@ fn format_last_run(schedule: &ScheduleEntry) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_daemon::control::client::decode;
+    use crate::api::api_server::object;
 
     #[test]
     fn schedules_are_listed_with_their_devices_and_runs() {
@@ -283,8 +283,7 @@ mod tests {
             "task": "scrub", "last_run_at": "then",
             "last_result": { "success": false, "counts": {}, "error": "files are damaged" },
         });
-        let schedules: Vec<ApiObject<ScheduleEntry>> =
-            decode(&json!([nightly, scrub])).expect("valid schedules");
+        let schedules = [nightly, scrub].map(object);
         assert_eq!(
             format_schedules(&schedules),
             "ID  Runs                         What                                       Next      \
