@@ -186,6 +186,19 @@ impl Epochs {
             // The cursor is empty or malformed, so there is nothing to decrypt.
             return self.validate(client_cursor);
         };
+
+        // A device that last synced with the first release, 42fa8bcf, has stored a cursor that is
+        // not encrypted. Anyone could make up such a position to probe the log, so it counts only
+        // in an epoch that has ended, and the feed resumes from the start of that epoch. Devices
+        // can apply changes twice.
+        let mut ended = self.list.iter().rev().skip(1);
+        if let Some(epoch) = ended.find(|epoch| epoch.number == *number)
+            && encrypted.len() == epoch.began.len()
+        {
+            self.validate(client_cursor)?;
+            return Ok(Cursor(epoch.began.clone()));
+        }
+
         // The server generates its key on first use. After a restore from a backup that is older
         // than the key, the server has a new key, and decryption fails.
         let cursor = cipher
@@ -321,6 +334,21 @@ mod tests {
                 .kind(),
             ErrorKind::Invalid
         );
+    }
+
+    #[test]
+    fn an_unencrypted_cursor_resumes_from_the_start_of_its_epoch() -> Result<()> {
+        let cipher = DeterministicCipher::new(&[7; 32]);
+        let stored = epochs(&[(1, 0), (2, 5)]).with_epoch(&Cursor(vec![9]));
+
+        let upgraded = epochs(&[(1, 0), (2, 5), (3, 9)]);
+        assert_eq!(upgraded.decrypt(&cipher, &stored)?, Cursor(vec![5]));
+        for restored in [epochs(&[(1, 0), (2, 5), (4, 7)]), epochs(&[(1, 0), (4, 4)])] {
+            let error = restored.decrypt(&cipher, &stored);
+            let error = error.expect_err("the changes are lost");
+            assert_eq!(error.code(), ErrorCode::ServerRestored);
+        }
+        Ok(())
     }
 
     fn open_drive(faults: &Faults) -> Arc<Drive> {
