@@ -162,19 +162,6 @@ impl<'a> Query<'a> {
         text.split('/').map(|part| name("path", part)).collect()
     }
 
-    /// Returns the rules version in `rules`, or `None` if it is absent.
-    ///
-    /// # Errors
-    /// 400 if it is not a number.
-    pub fn rules(&self) -> Result<Option<u64>, Failure> {
-        self.text("rules")?
-            .map(|text| {
-                text.parse()
-                    .map_err(|_| Failure::invalid("rules", "expected a version number"))
-            })
-            .transpose()
-    }
-
     /// Returns the number of bytes in `growth`, or 0 if it is absent.
     ///
     /// # Errors
@@ -224,7 +211,6 @@ pub(crate) fn fuzz_check(input: &[u8]) {
         query.after_cursor(),
         query.path(),
         query.limit(5, 10),
-        query.rules(),
     ));
 }
 

@@ -206,7 +206,7 @@ mod tests {
             events.parsed,
             [WireNotification {
                 report: Some(7),
-                ..WireNotification::default()
+                device: None,
             }]
         );
     }

@@ -95,7 +95,9 @@ error_codes! {
     LinkFull = "link-full", "The upload link has already received its limit of `max` files.";
     LinkTrafficLimit = "link-traffic-limit", "The link has used up its budget for offloaded files.";
 
-    // The change feed.
+    // Devices and the change feed.
+    DeviceTooOld = "device-too-old",
+        "The device runs a release of Larder that the server no longer supports.";
     ServerRestored = "server-restored",
         "The server was restored from a backup that is older than the cursor.";
 

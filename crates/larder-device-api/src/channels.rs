@@ -160,11 +160,8 @@ impl Connection {
             .body(Incoming::default())
             .ok()?;
         let path = request.uri().path();
-        let is_allowed = path == all_projects::PATH
-            || matches!(
-                Route::parse(path),
-                Ok((Route::Notifications | Route::Peers, _))
-            );
+        let is_allowed =
+            path == all_projects::PATH || matches!(Route::parse(path), Ok((Route::Peers, _)));
         if !is_allowed || self.channels.len() >= MAX_CHANNELS {
             return None;
         }

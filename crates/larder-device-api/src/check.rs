@@ -69,7 +69,7 @@ fn check_project(
     let device = device_id(caller);
 
     let after = project.decode_cursor(&parse_cursor(&position.after)?)?;
-    let feed = check_feed(drive, Some(&after))?;
+    let feed = check_feed(drive, &after)?;
     let locks = drive.locks().blocking_device(&caller.user, device);
     let has_new_rules = rules::read(drive, device)?.tag() != position.rules;
     if feed.has_changes || has_new_rules || !locks.is_empty() {

@@ -52,6 +52,7 @@ mod route;
 mod rules;
 mod shared_commit;
 mod states;
+mod too_old;
 mod tree;
 mod upload;
 
@@ -195,7 +196,7 @@ impl DeviceApi {
             channels::PATH => return self.open_channels(head, caller),
             DRIVE_PATH => return self.describe_drive(head, caller).await,
             all_projects::PATH => {
-                Route::Notifications.check_method(&head.method)?;
+                route::check_method("GET", &head.method)?;
                 let caller = check_credentials(caller, AcceptedCredentials::Token)?;
                 return all_projects::open(&self.api, self.limits.clone(), caller, head).await;
             }
@@ -204,10 +205,22 @@ impl DeviceApi {
                 let caller = check_credentials(caller, AcceptedCredentials::Token)?;
                 return check::check(&self.api, caller, head, body).await;
             }
+            path if too_old::is_retired_path(path) => {
+                if let Ok(caller) = &caller {
+                    too_old::record(&self.api, caller);
+                }
+                return Ok(too_old::response());
+            }
             _ => {}
         }
 
         let (route, caller, service) = self.authorize(head, caller).await?;
+        let is_push = matches!(route, Route::UploadChunks | Route::Commits);
+        let outdated = self.api.services().outdated_devices();
+        if is_push && outdated.contains(device_id(&caller)) {
+            return Ok(too_old::response());
+        }
+
         let service = Arc::new(service);
         let bytes = route.memory_bytes(response::max_length(&body));
         let reservation = if bytes > 0 {
@@ -238,7 +251,6 @@ impl DeviceApi {
             Route::FileChunks => chunks::send_file_chunks(service, head, body).await,
             Route::Changes => changes::changes(service, caller, &query).await,
             Route::Locks => locks::replace(service, caller, head, body).await,
-            Route::Notifications => notifications::open(service, caller, &query, head).await,
             Route::MissingChunks => upload::missing(service, head, body).await,
             Route::UploadChunks => upload::store(service, head, body, query.growth_bytes()?).await,
             Route::Commits => commits::push(service, caller, head, body).await,
@@ -288,7 +300,7 @@ impl DeviceApi {
         head: &request::Parts,
         caller: Result<Caller, AuthError>,
     ) -> Result<Response<Body>, Failure> {
-        Route::Notifications.check_method(&head.method)?;
+        route::check_method("GET", &head.method)?;
         let caller = check_credentials(caller, AcceptedCredentials::Token)?;
 
         let this = self.clone();

@@ -44,7 +44,6 @@ pub(crate) enum Route {
     Chunk(NodeId, ChunkId),
     FileChunks,
     Changes,
-    Notifications,
     MissingChunks,
     UploadChunks,
     Commits,
@@ -94,7 +93,6 @@ impl Route {
             ["moves"] => Route::Move,
             ["copies"] => Route::Copies,
             ["changes"] => Route::Changes,
-            ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
             ["chunks", "missing"] => Route::MissingChunks,
             ["chunks"] => Route::UploadChunks,
@@ -192,7 +190,7 @@ impl Route {
             | Route::FileChunks
             | Route::Locks
             | Route::RegisterHosted => "POST",
-            Route::Notifications | Route::HostSocket | Route::Peers => "GET",
+            Route::HostSocket | Route::Peers => "GET",
             Route::Project
             | Route::Node(_)
             | Route::Entries(_)
@@ -200,18 +198,26 @@ impl Route {
             | Route::Chunk(..)
             | Route::Changes => "GET, HEAD",
         };
-        if allowed.split(", ").any(|name| name == method.as_str()) {
-            return Ok(());
-        }
-
-        let message = format!("method not allowed: expected {allowed}");
-        let failure = Failure::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            ErrorKind::Unsupported,
-            message,
-        );
-        Err(failure.header(header::ALLOW, HeaderValue::from_static(allowed)))
+        check_method(allowed, method)
     }
+}
+
+/// Checks that `method` is among `allowed`, which is the value of an `Allow` header.
+///
+/// # Errors
+/// 405, with that header.
+pub(crate) fn check_method(allowed: &'static str, method: &Method) -> Result<(), Failure> {
+    if allowed.split(", ").any(|name| name == method.as_str()) {
+        return Ok(());
+    }
+
+    let message = format!("method not allowed: expected {allowed}");
+    let failure = Failure::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        ErrorKind::Unsupported,
+        message,
+    );
+    Err(failure.header(header::ALLOW, HeaderValue::from_static(allowed)))
 }
 
 /// Percent-decodes a project name.

@@ -280,21 +280,14 @@ pub struct WireRulesUpdate {
 }
 
 /// A notification from the server. An unknown notification from a newer release decodes with no
-/// fields set, and is treated as a change.
+/// fields set, and is ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireNotification {
-    /// The new position of the change feed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "news")]
-    pub notifications: Option<String>,
-    /// The new version of the device's rules.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rules: Option<u64>,
     /// If set, the server is requesting a status report from the device. The value is the id of the
     /// notification stream, which the device quotes in its report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<u64>,
-    /// The changes to all projects. Set only on the stream that belongs to no project.
+    /// The changes to all projects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<WireDeviceNews>,
 }

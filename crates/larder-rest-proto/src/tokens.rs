@@ -58,6 +58,10 @@ pub struct TokenEntry {
     pub expires: Option<String>,
     /// The most recent use, or null if the token has never been used.
     pub last_used: Option<TokenUse>,
+    /// True if the device runs a release of Larder that is too old for this server, and cannot
+    /// send its changes. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_upgrade: bool,
 }
 
 /// The most recent use of a device, app password or session.

@@ -50,6 +50,7 @@ mod invites;
 mod logins;
 mod members;
 mod moves;
+mod outdated_devices;
 mod passwords;
 mod projects;
 mod records;
@@ -88,6 +89,7 @@ pub use logins::{
 };
 pub use members::{ChangedMember, Members};
 pub use moves::{Mover, Moves};
+pub use outdated_devices::OutdatedDevices;
 pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
 pub use projects::{ProjectInfo, Projects};
 pub use records::{
@@ -227,6 +229,7 @@ pub struct Services {
     audit: Arc<AuditLog>,
     idempotency: Arc<IdempotencyStore>,
     tokens: Arc<Tokens>,
+    outdated_devices: OutdatedDevices,
     shares: Arc<ShareLinks>,
     moves: Arc<Moves>,
     uploads: Arc<Uploads>,
@@ -279,6 +282,7 @@ impl Services {
             audit,
             idempotency,
             tokens,
+            outdated_devices: OutdatedDevices::default(),
             shares,
             moves,
             uploads,
@@ -349,6 +353,11 @@ impl Services {
     /// Returns the store of responses to idempotent requests.
     pub fn idempotency(&self) -> &IdempotencyStore {
         &self.idempotency
+    }
+
+    /// Returns the devices that need an upgrade.
+    pub fn outdated_devices(&self) -> &OutdatedDevices {
+        &self.outdated_devices
     }
 
     /// Returns the service for device tokens and app passwords.

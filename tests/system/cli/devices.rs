@@ -3,7 +3,6 @@
 use crate::support::http::{Client, JSON};
 use crate::support::process;
 use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv, binary};
-use crate::support::websocket::WebSocket;
 use crate::support::world::{publish, run_folders};
 use larder_device_proto::{FrameHeader, MAX_CHUNK_BYTES};
 use larder_store::compression::decompress;
@@ -223,19 +222,19 @@ fn change_feed_streams_until_shutdown() {
         .as_str()
         .expect("there is a cursor")
         .to_owned();
-    let (mut stream, _) = client.open(&format!("GET {HOME}/news?after={cursor}"), "");
+    let (mut stream, _) = client.open("GET /api/v1/news", "");
+    let mut next_event = || loop {
+        let mut line = String::new();
+        let length = stream.read_line(&mut line).expect("the line is read");
+        assert!(length > 0, "the stream ended");
+        if let Some(data) = line.strip_prefix("data: ") {
+            break serde_json::from_str::<Value>(data).expect("the data is JSON");
+        }
+    };
+    assert_eq!(next_event()["check"], true);
     server.client().ok("PUT", "/dav/home/x", &[], b"x");
-    let mut line = String::new();
-    while !line.starts_with("data: ") {
-        line.clear();
-        assert!(
-            stream.read_line(&mut line).expect("the line is read") > 0,
-            "the stream ended"
-        );
-    }
-    let after = line.trim_end().trim_start_matches("data: ");
+    assert_eq!(next_event(), json!({ "changed": ["home"] }));
     assert_eq!(changes(&mut client, &cursor)[0]["name"]["name"], "x");
-    assert_eq!(changes(&mut client, after), json!([]));
     stop_without_aborting_requests(&env, server);
     let mut rest = Vec::new();
     stream
@@ -250,12 +249,9 @@ fn change_feed_streams_until_shutdown() {
 
 /// Opens a WebSocket for the change feed. Returns the connection, positioned after the response
 /// headers, along with the status line and headers.
-fn open_websocket(client: &Client, cursor: &str, fields: &str) -> (BufReader<TcpStream>, String) {
+fn open_websocket(client: &Client, fields: &str) -> (BufReader<TcpStream>, String) {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket";
-    client.open(
-        &format!("GET {HOME}/news?after={cursor}"),
-        &format!("{upgrade}\r\n{fields}"),
-    )
+    client.open("GET /api/v1/news", &format!("{upgrade}\r\n{fields}"))
 }
 
 /// Reads the next frame from the server: its first byte and its payload. Source: RFC 6455 § 5.2.
@@ -290,7 +286,7 @@ fn the_change_feed_works_over_a_websocket() {
         .as_str()
         .expect("there is a cursor")
         .to_owned();
-    let open = |fields| open_websocket(&client, &cursor, fields);
+    let open = |fields| open_websocket(&client, fields);
     for (fields, status) in [
         ("", "426 "),
         (
@@ -318,13 +314,15 @@ fn the_change_feed_works_over_a_websocket() {
         "{response}"
     );
     assert_eq!(read_frame(&mut stream), (PING, Vec::new()));
+    let mut next_event = || {
+        let (kind, event) = read_message(&mut stream);
+        assert_eq!(kind, 0x81, "expected a text message");
+        serde_json::from_slice::<Value>(&event).expect("the content is valid JSON")
+    };
+    assert_eq!(next_event()["device"]["check"], true);
     server.client().ok("PUT", "/dav/home/x", &[], b"x");
-    let (kind, event) = read_message(&mut stream);
-    let event: Value = serde_json::from_slice(&event).expect("the content is valid JSON");
-    let after = event["news"].as_str().expect("there is a cursor");
-    assert_eq!((kind, &event), (0x81, &json!({ "news": after })));
+    assert_eq!(next_event(), json!({ "device": { "changed": ["home"] } }));
     assert_eq!(changes(&mut client, &cursor)[0]["name"]["name"], "x");
-    assert_eq!(changes(&mut client, after), json!([]));
     // A text frame of one byte, masked with zeros. Clients may not send any data here.
     stream
         .get_mut()
@@ -335,8 +333,9 @@ fn the_change_feed_works_over_a_websocket() {
         (0x88, 1003u16.to_be_bytes().to_vec())
     );
 
-    let (mut stream, _) = open_websocket(&client, after, KEY);
+    let (mut stream, _) = open_websocket(&client, KEY);
     assert_eq!(read_frame(&mut stream), (PING, Vec::new()));
+    assert_eq!(read_message(&mut stream).0, 0x81, "the first event");
     stop_without_aborting_requests(&env, server);
     assert_eq!(
         read_message(&mut stream),
@@ -345,32 +344,17 @@ fn the_change_feed_works_over_a_websocket() {
 }
 
 #[test]
-fn device_receives_only_its_own_transfer_events() {
+fn access_list_names_a_device_that_needs_an_upgrade() {
     let env = TestEnv::new();
     let server = env.start();
-    server.client().ok("PUT", "/dav/home/film", &[], b"film");
-    let [(_, mut other), (own_id, mut own)] = [(); 2].map(|()| device(&server, "admin", PASSWORD));
-    let cursor = json(&mut own, HOME)["cursor"].clone();
-    let cursor = cursor.as_str().expect("the value is a string");
-    let mut socket = WebSocket::open(&own, &format!("{HOME}/news?after={cursor}&transfers"));
-    for client in [&mut other, &mut own] {
-        client.ok(
-            "POST",
-            "/api/projects/home/files/download",
-            &[JSON],
-            br#"{"file_path":"film"}"#,
-        );
-    }
-    let transfer = loop {
-        let mut message = socket.message();
-        if message["transfer"].is_object() {
-            break message["transfer"].take();
-        }
-    };
-    assert_eq!(
-        (&transfer["type"], &transfer["device_id"]),
-        (&json!("download_requested"), &json!(own_id))
-    );
+    let (_, mut client) = device(&server, "admin", PASSWORD);
+    let list = || env.run(&["access", "list"], 60).ok().stdout;
+    assert!(!list().contains("upgrade"), "{}", list());
+
+    let response = client.send("GET", &format!("{HOME}/news"), &[], b"");
+    assert_eq!(response.expect("the server responds").status, 503);
+    assert!(list().contains("of admin needs an upgrade"), "{}", list());
+    assert_eq!(env.json(&["access", "list"], 60)[0]["needs_upgrade"], true);
     server.stop();
     env.assert_no_panic();
 }

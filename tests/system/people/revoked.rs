@@ -80,9 +80,6 @@ fn removed_device_loses_all_access() {
     assert_eq!(names(&world.device.project_root()), ["big", "unread"]);
     let address = world.server().address();
     let mut client = device_client(&world.device, address);
-    let project = client.ok("GET", "/api/v1/projects/home", &[], b"").json();
-    let cursor = project["cursor"].as_str().expect("there is a cursor");
-    let notifications = format!("GET /api/v1/projects/home/news?after={cursor}");
     client.ok("MKCOL", "/remote.php/dav/uploads/admin/film", &[], b"");
     // Limit the rate, or the download would finish before the revocation.
     world
@@ -93,8 +90,8 @@ fn removed_device_loses_all_access() {
         ("GET /dav/home/big", ""),
         ("PUT /dav/home/new", UPLOAD_HEADERS),
         ("PUT /remote.php/dav/uploads/admin/film/1", UPLOAD_HEADERS),
-        (&notifications[..], ""),
-        (&notifications[..], HANDSHAKE),
+        ("GET /api/v1/news", ""),
+        ("GET /api/v1/news", HANDSHAKE),
         ("HEAD /dav/home/unread", ""),
     ]
     .map(|(line, headers)| InFlightRequest::start(&client, line, headers));

@@ -1,12 +1,11 @@
-//! Decides which events a device receives, and when.
+//! Decides when a stream of a project's changes has something to send.
 //!
 //! A stream must close when its caller loses access, so access is checked on every heartbeat and
 //! after every change of permissions that can affect its project.
 
 use super::StreamSlot;
-use crate::{ProjectAccess, rules};
+use crate::ProjectAccess;
 use larder_core::{ErrorKind, Result};
-use larder_device_proto::WireNotification;
 use larder_drive::Drive;
 use larder_services::{Caller, ProjectAction};
 use larder_store::catalog::Cursor;
@@ -18,15 +17,6 @@ use tokio::time::{Instant, sleep_until};
 /// Minimum interval between two events.
 pub const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a device already knows when it opens a stream.
-#[derive(Default)]
-pub struct ResumePoint {
-    /// The device's cursor, or `None` if it is no longer valid.
-    pub cursor: Option<Cursor>,
-    /// The version of the device's rules, or `None` if it does not subscribe to rule changes.
-    pub rules_version: Option<u64>,
-}
-
 /// The state of one notification stream.
 pub struct Listener {
     project: Arc<ProjectAccess>,
@@ -37,11 +27,6 @@ pub struct Listener {
     /// True if the caller's access needs to be checked again.
     needs_access_check: bool,
     caller: Caller,
-    /// The last cursor sent. Starts as `None` if the device's own cursor is no longer valid.
-    last_sent_cursor: Option<Cursor>,
-    /// The version of the rules that the device has, or `None` if it does not subscribe to rule
-    /// changes.
-    rules_version: Option<u64>,
     /// True if there may be something to send.
     may_have_events: bool,
     /// The earliest time of the next event.
@@ -64,21 +49,19 @@ pub struct FeedStatus {
 ///
 /// The end of the feed also advances with every uploaded chunk, so that alone does not justify an
 /// event. Devices would keep requesting changes without finding any.
-pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<FeedStatus> {
-    if let Some(after) = after {
-        match drive.catalog().changes(after, 1) {
-            Ok((changes, end)) if changes.is_empty() => {
-                return Ok(FeedStatus {
-                    end,
-                    has_changes: false,
-                });
-            }
-            Ok(_) => {}
-            // The feed cannot be read from this cursor. Report changes, so that the device requests
-            // them and receives the error.
-            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {}
-            Err(error) => return Err(error),
+pub fn check_feed(drive: &Drive, after: &Cursor) -> Result<FeedStatus> {
+    match drive.catalog().changes(after, 1) {
+        Ok((changes, end)) if changes.is_empty() => {
+            return Ok(FeedStatus {
+                end,
+                has_changes: false,
+            });
         }
+        Ok(_) => {}
+        // The feed cannot be read from this cursor. Report changes, so that the device requests
+        // them and receives the error.
+        Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {}
+        Err(error) => return Err(error),
     }
     Ok(FeedStatus {
         end: drive.catalog().latest_cursor()?,
@@ -106,12 +89,7 @@ enum Wakeup {
 
 impl Listener {
     /// Creates a listener for the stream that holds `slot`.
-    pub fn new(
-        project: Arc<ProjectAccess>,
-        caller: Caller,
-        resume: ResumePoint,
-        slot: Arc<StreamSlot>,
-    ) -> Self {
+    pub fn new(project: Arc<ProjectAccess>, caller: Caller, slot: Arc<StreamSlot>) -> Self {
         let now = Instant::now();
         Self {
             commits: project.notifications().commits.subscribe(),
@@ -123,8 +101,6 @@ impl Listener {
             // Something may have changed since the caller was authenticated.
             needs_access_check: true,
             caller,
-            last_sent_cursor: resume.cursor,
-            rules_version: resume.rules_version,
             may_have_events: true,
             next_event_at: now,
             next_heartbeat: now + project.api.settings().heartbeat_interval,
@@ -142,29 +118,35 @@ impl Listener {
         &self.project
     }
 
-    /// Returns the next event, or `None` at the end of the stream. An event with no fields set is a
-    /// heartbeat.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: if the future is dropped, the next call returns the same event.
-    pub async fn next(&mut self) -> Result<Option<WireNotification>> {
-        loop {
-            match self.wait().await? {
-                None => return Ok(None),
-                Some(StreamAction::Heartbeat) => return Ok(Some(WireNotification::default())),
-                Some(StreamAction::Commit) => {
-                    if let Some(event) = self.notifications().await? {
-                        return Ok(Some(event));
-                    }
-                }
+    /// Waits until the feed has changes after `cursor`, and moves `cursor` past them. Returns false
+    /// when the stream should close.
+    pub async fn wait_for_changes(&mut self, cursor: &mut Cursor) -> Result<bool> {
+        while let Some(action) = self.wait().await? {
+            if matches!(action, StreamAction::Heartbeat) {
+                continue;
+            }
+
+            // Mark the current commit count as seen before reading the feed. A commit in between
+            // then causes an extra check rather than a missing one.
+            self.commits.borrow_and_update();
+            let drive = self.project.drive.clone();
+            let after = cursor.clone();
+            let check = move || check_feed(&drive, &after);
+            let feed = self.project.queue.call(check).await?;
+            self.may_have_events = false;
+
+            *cursor = feed.end;
+            if feed.has_changes {
+                self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
     /// Waits until the stream has something to do, or returns `None` when it should close.
     ///
-    /// After [`StreamAction::Commit`], either call [`Listener::notifications`], or read the feed
-    /// directly and call [`Listener::mark_read`].
+    /// After [`StreamAction::Commit`], read the feed and call [`Listener::mark_read`].
     ///
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, the next call returns the same result.
@@ -210,48 +192,6 @@ impl Listener {
     pub fn mark_read(&mut self, commits: u64) {
         self.may_have_events = *self.commits.borrow_and_update() != commits;
         self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
-    }
-
-    /// Returns an event if there are new changes or changed rules.
-    pub async fn notifications(&mut self) -> Result<Option<WireNotification>> {
-        // Mark the current commit count as seen before reading the feed. A commit in between then
-        // causes an extra event rather than a missing one.
-        self.commits.borrow_and_update();
-
-        let drive = self.project.drive.clone();
-        let last_sent_cursor = self.last_sent_cursor.clone();
-        let subscribes_to_rules = self.rules_version.is_some();
-        let device = if subscribes_to_rules {
-            self.device_id().map(str::to_owned)
-        } else {
-            None
-        };
-        let check = move || -> Result<_> {
-            let rules_version = match device {
-                Some(device) => Some(rules::read(&drive, &device)?.version),
-                None => None,
-            };
-            let feed = check_feed(&drive, last_sent_cursor.as_ref())?;
-            Ok((feed, rules_version))
-        };
-        let (feed, rules_version) = self.project.queue.call(check).await?;
-        self.may_have_events = false;
-
-        let mut event = WireNotification::default();
-        if feed.has_changes {
-            event.notifications = Some(self.project.encode_cursor(&feed.end)?);
-        }
-        self.last_sent_cursor = Some(feed.end);
-        if rules_version != self.rules_version {
-            event.rules = rules_version;
-        }
-        if event == WireNotification::default() {
-            return Ok(None);
-        }
-
-        self.rules_version = rules_version;
-        self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
-        Ok(Some(event))
     }
 
     /// Returns true if the device and its user still exist, and the user may still read the

@@ -16,9 +16,7 @@ mod transfers;
 pub use changed_projects::{ChangedProjects, ProjectChange};
 pub use channel::PendingChannel;
 pub use devices::{DeviceStream, OnlineDevices};
-pub use listener::{
-    FeedStatus, Listener, MIN_EVENT_INTERVAL, ResumePoint, StreamAction, check_feed,
-};
+pub use listener::{FeedStatus, Listener, MIN_EVENT_INTERVAL, StreamAction, check_feed};
 pub use session::EventSource;
 pub use socket::{CloseReason, MAX_CONTROL_BYTES, Received, Socket, Upgrade};
 pub use transfers::{TransferFeed, TransferNotice};

@@ -1,4 +1,4 @@
-//! Streams device notifications or project events over a WebSocket.
+//! Streams project events over a WebSocket.
 
 use super::listener::{Listener, StreamAction};
 use super::socket::{CloseReason, MAX_CONTROL_BYTES, Socket, Upgrade};
@@ -9,7 +9,7 @@ use std::pin::pin;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// Produces the messages for a WebSocket: notifications for a device, or a project's events.
+/// Produces the messages for the WebSocket of a project's events.
 pub trait EventSource: Send + 'static {
     /// Sends any new events, after `listener` has seen a commit.
     fn send_notifications(
@@ -22,12 +22,12 @@ pub trait EventSource: Send + 'static {
     fn transfer_message(&self, notice: &TransferNotice) -> Result<String, CloseReason>;
 }
 
-/// The WebSocket session of a device, or of an application that follows a project.
+/// The WebSocket session of an application that follows a project.
 struct Session<S> {
     socket: Socket,
     listener: Listener,
     source: S,
-    transfers: Option<TransferFeed>,
+    transfers: TransferFeed,
 }
 
 impl<S: EventSource> Session<S> {
@@ -40,7 +40,7 @@ impl<S: EventSource> Session<S> {
                 loop {
                     tokio::select! {
                         action = &mut next_action => break action,
-                        notice = TransferFeed::next_or_pending(&mut self.transfers) => {
+                        notice = self.transfers.next() => {
                             let text = self.source.transfer_message(&notice)?;
                             self.socket.send(Message::text(text)).await?;
                         }
@@ -65,12 +65,12 @@ impl<S: EventSource> Session<S> {
 
 impl Listener {
     /// Returns the response that upgrades the connection, and spawns a task that sends events from
-    /// `source` as they occur. If `transfers` is given, the task also sends transfer events.
+    /// `source` and `transfers` as they occur.
     pub fn serve(
         self,
         upgrade: Upgrade,
         source: impl EventSource,
-        transfers: Option<TransferFeed>,
+        transfers: TransferFeed,
     ) -> Response<Body> {
         let project = self.project().clone();
         upgrade.open(&project.api, MAX_CONTROL_BYTES, move |socket| async move {

@@ -123,33 +123,15 @@ pub struct TransferFeed {
     project: ProjectNumber,
     caller: Caller,
     role: Role,
-    scope: FeedScope,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FeedScope {
-    /// All transfers that the caller is allowed to see.
-    Project,
-    /// Only the transfers that the calling device sends or receives.
-    Device,
 }
 
 impl TransferFeed {
     /// Subscribes to all transfers that `caller` is allowed to see.
     pub fn for_project(project: &ProjectAccess, caller: &Caller) -> Self {
-        Self::new(project, caller, FeedScope::Project)
-    }
-
-    /// Subscribes to the transfers to and from the device that `caller` represents.
-    pub fn for_device(project: &ProjectAccess, caller: &Caller) -> Self {
-        Self::new(project, caller, FeedScope::Device)
-    }
-
-    fn new(project: &ProjectAccess, caller: &Caller, scope: FeedScope) -> Self {
         let services = project.services();
         let role = project.role;
-        // Only owners, and devices that send files, can see other users' transfers.
-        let only_own_transfers = role != Role::Owner && scope == FeedScope::Project;
+        // Only owners can see other users' transfers.
+        let only_own_transfers = role != Role::Owner;
         let notifications = services.transfers().subscribe(
             project.number,
             only_own_transfers.then_some(caller.user.as_str()),
@@ -160,22 +142,14 @@ impl TransferFeed {
             project: project.number,
             caller: caller.clone(),
             role,
-            scope,
         }
     }
 
-    /// Returns the next event from `feed`. Never completes if `feed` is `None`.
+    /// Returns the next event.
     ///
     /// # Cancel safety
-    /// This function is cancel safe: no event is lost if the future is dropped.
-    pub(super) async fn next_or_pending(feed: &mut Option<Self>) -> TransferNotice {
-        match feed {
-            Some(feed) => feed.next().await,
-            None => std::future::pending().await,
-        }
-    }
-
-    async fn next(&mut self) -> TransferNotice {
+    /// This method is cancel safe: no event is lost if the future is dropped.
+    pub(super) async fn next(&mut self) -> TransferNotice {
         loop {
             match self.notifications.recv().await {
                 Ok(notification) => {
@@ -192,13 +166,7 @@ impl TransferFeed {
 
     fn is_visible(&self, notification: &TransferNotification) -> bool {
         let transfer = &notification.status.transfer;
-        let parties = transfer.roles_of(&self.caller, self.role());
-        let device_id = self.caller.token().map(|device| device.id.as_str());
-        let is_receiver = device_id.is_some() && transfer.device.as_deref() == device_id;
-        match self.scope {
-            FeedScope::Device => is_receiver || parties.is_source,
-            FeedScope::Project => parties.may_see(),
-        }
+        transfer.roles_of(&self.caller, self.role()).may_see()
     }
 
     /// Returns the role that decides which transfers the caller may see. The result is `Owner` only

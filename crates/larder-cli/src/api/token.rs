@@ -4,6 +4,7 @@
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::{format_expiry, parse_expiry};
 use crate::context::CliContext;
+use crate::escape;
 use crate::output::{Fields, Table};
 use clap::{Args, Subcommand, ValueEnum};
 use larder_core::Result;
@@ -198,7 +199,17 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
             last_use,
         ]);
     }
-    table.to_string()
+
+    let mut text = table.to_string();
+    for token in tokens.iter().filter(|token| token.needs_upgrade) {
+        text += &format!(
+            "{} of {} needs an upgrade, and cannot send its changes until then. Install the \
+             server's version of Larder there.\n",
+            escape::line(&token.name),
+            escape::line(&token.user)
+        );
+    }
+    text
 }
 
 fn format_last_use(last_use: &TokenUse) -> String {

@@ -117,6 +117,7 @@ async fn register_device(api: &Api, caller: &Caller) -> Result<Option<DeviceStre
     };
     let devices = &api.streams().devices;
     let stream = devices.add(&device.id);
+    api.services().outdated_devices().remove(&device.id);
 
     let wanted = api.run(caller, |services, caller| {
         services.transfers().wanted_by(caller)
@@ -183,7 +184,6 @@ impl DeviceListener {
             let event = WireNotification {
                 device: self.news().await?,
                 report: self.reports.as_ref().and_then(DeviceStream::take_request),
-                ..WireNotification::default()
             };
             let now = Instant::now();
             if event != WireNotification::default() || now >= heartbeat_at {

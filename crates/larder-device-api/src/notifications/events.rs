@@ -29,12 +29,6 @@ pub(super) fn response(
 
 fn format_event(event: &WireNotification) -> String {
     let mut events = String::new();
-    if let Some(cursor) = &event.notifications {
-        events += &format!("event: news\ndata: {cursor}\n\n");
-    }
-    if let Some(version) = event.rules {
-        events += &format!("event: rules\ndata: {version}\n\n");
-    }
     if let Some(news) = &event.device {
         let json = serde_json::to_string(news).expect("plain values serialize to JSON");
         events += &format!("event: device\ndata: {json}\n\n");

@@ -7,8 +7,8 @@ use super::feed::{EventFeed, EventReader};
 use crate::Rest;
 use http::{Response, request};
 use larder_api_common::notifications::{
-    CloseReason, Listener, MAX_CONTROL_BYTES, ResumePoint, Socket, StreamAction, StreamSlot,
-    Upgrade, upgrade_required,
+    CloseReason, Listener, MAX_CONTROL_BYTES, Socket, StreamAction, StreamSlot, Upgrade,
+    upgrade_required,
 };
 use larder_api_common::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
@@ -122,7 +122,6 @@ impl AllProjectsStream {
             let listener = Listener::new(
                 feed.project().clone(),
                 self.caller.clone(),
-                ResumePoint::default(),
                 self.slot.clone(),
             );
 

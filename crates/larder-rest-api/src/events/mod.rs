@@ -13,7 +13,7 @@ pub(crate) use page_cache::PageCache;
 
 use http::{Response, request};
 use larder_api_common::notifications::{
-    Listener, ResumePoint, TransferFeed, Upgrade, upgrade_required,
+    Listener, TransferFeed, Upgrade, upgrade_required,
 };
 use larder_api_common::{Body, Failure};
 use larder_services::Caller;
@@ -31,7 +31,6 @@ pub(crate) fn follow(
     let project = feed.project().clone();
     let slot = project.api.acquire_slot(&caller)?;
     let transfers = TransferFeed::for_project(&project, &caller);
-    // The feed tracks its own position, so the listener needs no resume point.
-    let listener = Listener::new(project, caller, ResumePoint::default(), slot.into());
-    Ok(listener.serve(upgrade, feed, Some(transfers)))
+    let listener = Listener::new(project, caller, slot.into());
+    Ok(listener.serve(upgrade, feed, transfers))
 }

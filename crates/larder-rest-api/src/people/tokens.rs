@@ -104,7 +104,10 @@ fn describe(services: &Services, token: &Token) -> Result<TokenEntry> {
         Some(number) => services.projects().project_id(number)?,
         None => None,
     };
-    Ok(entry(token, project, services.records().last_use(token)?))
+    Ok(TokenEntry {
+        needs_upgrade: services.outdated_devices().contains(&token.id),
+        ..entry(token, project, services.records().last_use(token)?)
+    })
 }
 
 fn entry(token: &Token, project: Option<String>, last_use: Option<LastUse>) -> TokenEntry {
@@ -128,5 +131,6 @@ fn entry(token: &Token, project: Option<String>, last_use: Option<LastUse>) -> T
         created_at: time::rfc3339(*created_at),
         expires: expires.map(time::rfc3339),
         last_used: last_use.map(TokenUse::from),
+        needs_upgrade: false,
     }
 }

@@ -9,7 +9,7 @@ use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
 use larder_api_common::Failure;
 use larder_api_common::notifications::OnlineDevices;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_rest_proto::{
     DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, DeviceState, time,
 };
@@ -39,6 +39,10 @@ pub(crate) struct Device {
     current: bool,
     /// True while the device is connected.
     online: bool,
+    /// True if the device runs a release of Larder that is too old for this server, and cannot
+    /// send its changes. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    needs_upgrade: bool,
     /// When the device was last online, accurate to a few minutes. Null if it has never been
     /// online.
     #[schema(format = DateTime)]
@@ -107,6 +111,14 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
         if is_sent {
             return Ok(Reply::empty());
         }
+    }
+
+    if call.services.outdated_devices().contains(&device.id) {
+        let message = format!("{} needs an upgrade", device.name);
+        let failure = Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message);
+        return Err(failure
+            .code(ErrorCode::DeviceTooOld)
+            .hint("install the server's version of Larder on that device"));
     }
 
     let failure = Failure::new(
@@ -188,6 +200,7 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
 
     Ok(Device {
         current: caller.token().is_some_and(|own| own.id == device.id),
+        needs_upgrade: call.services.outdated_devices().contains(&device.id),
         id: device.id,
         name: device.name,
         user: device.user,

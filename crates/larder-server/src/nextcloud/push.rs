@@ -19,10 +19,10 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use larder_api_common::Api;
 use larder_api_common::notifications::{
-    CloseReason, Listener, MAX_CONTROL_BYTES, Received, ResumePoint, Socket, StreamSlot, Upgrade,
+    CloseReason, Listener, MAX_CONTROL_BYTES, Received, Socket, StreamSlot, Upgrade,
     upgrade_required,
 };
-use larder_core::{Error, Name, ProjectNumber, Result, Role};
+use larder_core::{Cursor, Error, Name, ProjectNumber, Result, Role};
 use larder_services::{Caller, ProjectAction};
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -254,24 +254,18 @@ impl PushStream {
                     handle.drive.catalog().latest_cursor()
                 })
                 .await?;
-            let resume = ResumePoint {
-                cursor: Some(cursor),
-                rules_version: None,
-            };
-            let listener = Listener::new(project, self.caller.clone(), resume, self.slot.clone());
+            let listener = Listener::new(project, self.caller.clone(), self.slot.clone());
             self.tasks
-                .spawn(follow(listener, self.changed.clone()).in_current_span());
+                .spawn(follow(listener, cursor, self.changed.clone()).in_current_span());
         }
         Ok(true)
     }
 }
 
 /// Notifies `changed` of a project's changes, until the caller loses access.
-async fn follow(mut listener: Listener, changed: Arc<Notify>) {
-    while let Ok(Some(event)) = listener.next().await {
-        if event.notifications.is_some() {
-            changed.notify_one();
-        }
+async fn follow(mut listener: Listener, mut cursor: Cursor, changed: Arc<Notify>) {
+    while let Ok(true) = listener.wait_for_changes(&mut cursor).await {
+        changed.notify_one();
     }
 }
 

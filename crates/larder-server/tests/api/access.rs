@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 34] = [
+const EXPECTED: [(&str, RequestBody, Row); 33] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -93,11 +93,6 @@ const EXPECTED: [(&str, RequestBody, Row); 34] = [
     ),
     (
         "GET /projects/PROJECT/changes?after=CURSOR",
-        RequestBody::Nothing,
-        READ,
-    ),
-    (
-        "GET /projects/PROJECT/news?after=CURSOR",
         RequestBody::Nothing,
         READ,
     ),

@@ -8,10 +8,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http_body_util::BodyExt;
 use larder_api_common::ApiSettings;
 use larder_core::NodeId;
-use larder_services::Caller;
 use larder_store::catalog::{Attrs, MAX_XATTR_BYTES, Replace, Unlink, XattrMode};
 use larder_store::{Commit, Durability, Op};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// Requests the changes after a cursor. Returns them in short form (`name=id`, `name=-`, `node id`,
@@ -336,6 +335,7 @@ fn log_store_feed_omits_unpublished_uploads() {
     );
     assert_eq!(response["cursor"], world.cursor(&ann));
     let cursor = world.cursor(&ann);
+    let mut notifications = world.follow(&ann);
     world
         .drive
         .upload()
@@ -347,10 +347,6 @@ fn log_store_feed_omits_unpublished_uploads() {
         world.cursor(&ann),
         "the device's record made the log longer"
     );
-    let path = format!("/api/v1/projects/home/news?after={cursor}");
-    let mut notifications = world
-        .send_streaming("GET", &path, &[("Authorization", &ann)], b"")
-        .into_body();
     let waiting =
         async { tokio::time::timeout(Duration::from_millis(200), notifications.frame()).await };
     assert!(
@@ -361,7 +357,7 @@ fn log_store_feed_omits_unpublished_uploads() {
 }
 
 #[test]
-fn notifications_are_sent_on_connect_and_after_commits() {
+fn notifications_are_sent_after_commits() {
     // A long interval, so that no heartbeat arrives in place of a notification.
     let heartbeat_interval = Duration::from_secs(3600);
     let world = World::with(|settings| ApiSettings {
@@ -369,15 +365,9 @@ fn notifications_are_sent_on_connect_and_after_commits() {
         ..settings
     });
     let ann = world.device("ann");
-    let start_cursor = world.cursor(&ann);
-    let open = |after: &str| {
-        let path = format!("/api/v1/projects/home/news?after={after}");
-        let response = world.send_streaming("GET", &path, &[("Authorization", &ann)], b"");
-        assert_eq!(response.headers()["content-type"], "text/event-stream");
-        response.into_body()
-    };
-    let event_text = |cursor: &str| format!("event: news\ndata: {cursor}\n\n");
-    let mut stream = open(&start_cursor);
+    world.cursor(&ann);
+    let changed = json!({ "changed": ["home"] });
+    let mut stream = world.follow(&ann);
     let waiting = async { tokio::time::timeout(Duration::from_millis(200), stream.frame()).await };
     assert!(
         world.runtime.block_on(waiting).is_err(),
@@ -386,42 +376,24 @@ fn notifications_are_sent_on_connect_and_after_commits() {
     let started = Instant::now();
     for file in ["a", "b"] {
         world.put(NodeId::ROOT, file, b"x");
-        assert_eq!(
-            world
-                .next_frame(&mut stream)
-                .expect("a notification arrives"),
-            event_text(&world.cursor(&ann))
-        );
+        assert_eq!(world.next_news(&mut stream), changed);
     }
     assert!(
         started.elapsed() >= Duration::from_millis(50),
         "events follow one another too quickly"
     );
-    assert_eq!(
-        world
-            .next_frame(&mut open(&start_cursor))
-            .expect("the server sends a notification"),
-        event_text(&world.cursor(&ann))
-    );
 
-    // Many commits cause few events, and the last event has the newest cursor.
+    // Many commits cause one event.
     for file in 0..200 {
         world.put(NodeId::ROOT, &format!("f{file}"), b"x");
     }
-    let last = event_text(&world.cursor(&ann));
-    let mut events = 0;
-    while world
-        .next_frame(&mut stream)
-        .expect("a notification arrives")
-        != last
-    {
-        events += 1;
-        assert!(events < 100, "too many events for 200 commits");
-    }
+    assert_eq!(world.next_news(&mut stream), changed);
+
     world.api.shared.streams().shut_down();
     assert_eq!(world.next_frame(&mut stream), None);
+    let late = world.send_streaming("GET", "/api/v1/news", &[("Authorization", &ann)], b"");
     assert!(
-        world.next_frame(&mut open(&world.cursor(&ann))).is_none(),
+        world.next_frame(&mut late.into_body()).is_none(),
         "new streams close immediately"
     );
 }
@@ -437,10 +409,9 @@ fn streams_are_limited_and_close_when_the_device_is_revoked() {
     let ann = world.device("ann");
     let vic = world.device("vic");
     let open = |device: &str| {
-        let path = format!("/api/v1/projects/home/news?after={}", world.cursor(device));
-        world.send_streaming("GET", &path, &[("Authorization", device)], b"")
+        world.send_streaming("GET", "/api/v1/news", &[("Authorization", device)], b"")
     };
-    let mut first = open(&ann).into_body();
+    let mut first = world.follow(&ann);
     let second = open(&ann);
     for _ in 0..3 {
         assert_eq!(
@@ -486,24 +457,4 @@ fn streams_are_limited_and_close_when_the_device_is_revoked() {
             .len(),
         1
     );
-}
-
-#[test]
-fn stream_closes_when_its_user_leaves_the_project() {
-    let heartbeat_interval = Duration::from_secs(3600);
-    let world = World::with(|settings| ApiSettings {
-        heartbeat_interval,
-        ..settings
-    });
-    let vic = world.device("vic");
-    let path = format!("/api/v1/projects/home/news?after={}", world.cursor(&vic));
-    let mut notifications = world
-        .send_streaming("GET", &path, &[("Authorization", &vic)], b"")
-        .into_body();
-    let removed = world
-        .services
-        .members()
-        .remove(&Caller::operator(""), "home", "vic");
-    removed.expect("the member is removed");
-    assert_eq!(world.next_frame(&mut notifications), None);
 }

@@ -436,10 +436,7 @@ fn a_removed_device_is_rejected_despite_a_damaged_record() {
         ..settings
     });
     let bearer = world.device("ed");
-    let notifications = format!("/api/v1/projects/home/news?after={}", world.cursor(&bearer));
-    let mut notifications = world
-        .send_streaming("GET", &notifications, &[("Authorization", &bearer)], b"")
-        .into_body();
+    let mut notifications = world.follow(&bearer);
     store_corrupt_token(&world, 0);
     assert!(
         world.services.tokens().devices(None, None, 10).is_err(),

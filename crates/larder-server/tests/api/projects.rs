@@ -161,7 +161,7 @@ fn non_members_cannot_find_a_project() {
     for (method, path) in [
         ("GET", ""),
         ("GET", "/nodes/1"),
-        ("GET", "/news?after="),
+        ("GET", "/changes?after="),
         ("POST", "/ranges"),
         ("POST", "/commits"),
         ("PUT", "/devices/current/rules"),
@@ -349,19 +349,8 @@ fn one_stream_names_the_changed_projects_of_its_user_and_no_others() -> Result<(
     let work = add_work_project(&world);
     let [ann, vic] = ["ann", "vic"].map(|user| world.device(user));
     device_request(&world, &ann, "GET", &work, "");
-    let next = |stream: &mut Body| -> Value {
-        let frame = world.next_frame(stream).expect("an event arrives");
-        let data = frame.strip_prefix(b"event: device\ndata: ");
-        serde_json::from_slice(data.expect("it is a device event")).expect("the data is JSON")
-    };
-    let [mut anns, mut vics] = [&ann, &vic].map(|device| {
-        let headers = [("Authorization", device.as_str())];
-        let mut stream = world
-            .send_streaming("GET", "/api/v1/news", &headers, b"")
-            .into_body();
-        assert_eq!(next(&mut stream)["check"], true);
-        stream
-    });
+    let next = |stream: &mut Body| world.next_news(stream);
+    let [mut anns, mut vics] = [&ann, &vic].map(|device| world.follow(device));
 
     add_folder(&world, &work)?;
     assert_eq!(next(&mut anns), json!({ "changed": [work] }));

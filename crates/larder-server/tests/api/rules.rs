@@ -5,7 +5,7 @@ use crate::support::{TestResponse, World};
 use larder_api_common::{ApiSettings, rules};
 use larder_services::Caller;
 use larder_store::catalog::RawTable;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
@@ -160,43 +160,13 @@ fn a_device_is_notified_only_of_its_own_rules() {
     });
     let ann = world.device("ann");
     let ed = world.device("ed");
-    let open = |device: &str, version: u64| {
-        let notifications = format!(
-            "/api/v1/projects/home/news?after={}&rules={version}",
-            world.cursor(device)
-        );
-        world
-            .send_streaming("GET", &notifications, &[("Authorization", device)], b"")
-            .into_body()
-    };
-    let mut stream = open(&ann, 0);
+    let mut stream = world.follow(&ann);
     write(&world, &ed, "current", 0, "pin a");
-    write(&world, &ann, "current", 0, "pin b");
-    assert_eq!(
-        world
-            .next_frame(&mut stream)
-            .expect("a notification arrives"),
-        "event: rules\ndata: 1\n\n"
-    );
-    write(&world, &ann, "current", 1, "pin c");
-    assert_eq!(
-        world
-            .next_frame(&mut stream)
-            .expect("a notification arrives"),
-        "event: rules\ndata: 2\n\n"
-    );
-    assert_eq!(
-        world
-            .next_frame(&mut open(&ann, 1))
-            .expect("the server sends a notification"),
-        "event: rules\ndata: 2\n\n"
-    );
-    let rejected = world.get(&ann, &format!("/news?after={}&rules=x", world.cursor(&ann)));
-    let problem: Value = rejected.assert_problem(400, "invalid");
-    assert!(
-        problem["detail"]
-            .as_str()
-            .is_some_and(|message| message.starts_with("rules")),
-        "{problem}"
-    );
+    for (version, text) in [(1, "pin b"), (2, "pin c")] {
+        write(&world, &ann, "current", version - 1, text);
+        assert_eq!(
+            world.next_news(&mut stream),
+            json!({ "rules": { "home": version } })
+        );
+    }
 }

@@ -222,9 +222,7 @@ fn invalid_request_errors_name_the_field() {
         ("/changes", "after: "),
         ("/changes?after=!!", "after: "),
         ("/changes?after=AAAA", "after: "),
-        ("/news", "after: "),
-        ("/news?after=AAAA", "after: "),
-        ("/news?after=AAAAAAAAAAAAAAAAAA==", "after: "),
+        ("/changes?after=AAAAAAAAAAAAAAAAAA==", "after: "),
     ] {
         let problem = world.get(&ann, path).assert_problem(400, "invalid");
         assert!(
@@ -313,7 +311,7 @@ fn wrong_method_response_lists_the_allowed_methods() {
         ("PUT", "/api/devices/1", "GET, DELETE"),
         ("POST", "/api/v1/projects/home", "GET, HEAD"),
         ("GET", "/api/v1/projects/home/nodes/1/chunks", "POST"),
-        ("HEAD", "/api/v1/projects/home/news", "GET"),
+        ("HEAD", "/api/v1/news", "GET"),
         ("PROPFIND", "/api/v1/projects/home/nodes/1", "GET, HEAD"),
     ] {
         let response = world.send(method, path, &[], b"");

@@ -44,14 +44,7 @@ impl Laptop {
     }
 
     fn go_online(&self, world: &World) -> Body {
-        let headers = [("Authorization", self.authorization.as_str())];
-        let mut stream = world
-            .send_streaming("GET", "/api/v1/news", &headers, b"")
-            .into_body();
-        world
-            .next_frame(&mut stream)
-            .expect("the server asks for a check");
-        stream
+        world.follow(&self.authorization)
     }
 }
 
@@ -81,6 +74,67 @@ fn requested_report(world: &World, stream: &mut Body) -> Value {
         }],
         "transfers": TransferList { unsent_changes: 2, ..TransferList::default() },
     })
+}
+
+#[test]
+fn a_device_from_before_0_1_0_is_told_to_upgrade_and_cannot_push_until_then() {
+    let world = quiet_world();
+    let ed = caller(&world, "ed");
+    let other = world.device("ed");
+    let push = |device: &str| {
+        let body = br#"{"entries":[]}"#;
+        world.post(device, "/commits", "application/json", body)
+    };
+
+    for line in [
+        "GET /api/v1/projects/home/news?after=AAAA&rules=0",
+        "POST /api/v1/projects/home/splits",
+        "GET /api/v1/devices/current/rules",
+        "PUT /api/v1/password",
+    ] {
+        let laptop = Laptop::new(&world);
+        let device = laptop.authorization.as_str();
+        let (method, path) = line.split_once(' ').expect("the line has a method");
+        let call_as_old_device = || world.send(method, path, &[("Authorization", device)], b"");
+        let listed = || {
+            let id = laptop.path.trim_start_matches("/api/devices/");
+            ["GET /api/devices", "GET /api/tokens"].map(|list| {
+                let page = ok(&world, &ed, list, Value::Null);
+                let mut items = page["items"].as_array().expect("it is a list").iter();
+                let item = items.find(|item| item["id"] == id).expect("it is listed");
+                item["needs_upgrade"] == true
+            })
+        };
+        assert_eq!(listed(), [false, false], "{line}");
+
+        let upload = |device| world.post(device, "/chunks", "application/octet-stream", b"");
+        for response in [call_as_old_device(), push(device), upload(device)] {
+            let problem = response.assert_problem(503, "unavailable");
+            assert_eq!(problem["code"], "device-too-old", "{line}");
+            assert_eq!(problem["what"], problem["detail"], "{line}");
+        }
+        assert_eq!(listed(), [true, true], "{line}");
+        assert_eq!(world.get(device, "/nodes/1").status, 200, "it can read");
+        assert_eq!(push(&other).status, 200, "other devices are not affected");
+        let command = format!("POST {}/commands", laptop.path);
+        let refused = send(
+            &world,
+            Ok(&ed),
+            &command,
+            &[],
+            &json!({ "action": "pause" }),
+        );
+        assert_eq!(
+            refused.assert_problem(409, "conflict")["code"],
+            "device-too-old"
+        );
+
+        // The upgraded device is not held up by an old process that is still running.
+        let _stream = laptop.go_online(&world);
+        call_as_old_device().assert_problem(503, "unavailable");
+        assert_eq!(listed(), [false, false], "{line}");
+        assert_eq!(push(device).status, 200, "{line}");
+    }
 }
 
 #[test]

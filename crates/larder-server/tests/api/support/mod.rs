@@ -472,6 +472,22 @@ impl World {
         })
     }
 
+    /// Opens the notification stream of a device, and skips its first event.
+    pub fn follow(&self, device: &str) -> Body {
+        let headers = [("Authorization", device)];
+        let response = self.send_streaming("GET", "/api/v1/news", &headers, b"");
+        let mut stream = response.into_body();
+        assert_eq!(self.next_news(&mut stream)["check"], true);
+        stream
+    }
+
+    /// Returns the data of the next event, which must be a `device` event.
+    pub fn next_news(&self, stream: &mut Body) -> Value {
+        let frame = self.next_frame(stream).expect("an event arrives");
+        let data = frame.strip_prefix(b"event: device\ndata: ");
+        serde_json::from_slice(data.expect("it is a device event")).expect("the data is JSON")
+    }
+
     pub fn put(&self, parent: NodeId, file: &str, body: &[u8]) -> Node {
         let mut upload = self.drive.upload();
         upload.write(body).expect("the file is stored");
