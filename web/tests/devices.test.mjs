@@ -83,6 +83,19 @@ test("a new computer appears automatically, and can exclude a folder", async ({
   expectNoFaults(page);
 });
 
+test("a device that is too old asks for an upgrade", async ({ server, anna, openDevices }) => {
+  const added = await server.send("POST", "/api/devices", { by: anna, body: { name: "Old laptop" } });
+  const headers = { Authorization: `Bearer ${(await added.json()).token}` };
+  await expect(server.send("GET", "/api/v1/projects/home/news", { headers })).rejects.toThrow(/503/);
+
+  const page = await openDevices();
+  const row = page.getByRole("listitem").filter({ hasText: "Old laptop" });
+  await expect(row).toContainText("Needs an upgrade");
+  await expect(row).not.toContainText("Offline");
+  await expectAccessible(page);
+  expectNoFaults(page);
+});
+
 test("a device without a mount reports its folders", async ({ server, anna, addDevice, openDevices }) => {
   const laptop = await addDevice("Laptop");
   await laptop.ask("sync", "--keep", laptop.folder, "home/Notes");

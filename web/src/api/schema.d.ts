@@ -1137,7 +1137,6 @@ export interface paths {
         };
         /**
          * Lists a folder, starting at any position.
-         * @deprecated
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_files_paginated"];
@@ -1160,7 +1159,6 @@ export interface paths {
         put?: never;
         /**
          * Requests a file, and starts a transfer that the caller can follow.
-         * @deprecated
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_files_download"];
@@ -1181,7 +1179,6 @@ export interface paths {
         put?: never;
         /**
          * Changes files individually or atomically, which needs write access except to copy them out.
-         * @deprecated
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_files_update"];
@@ -1464,7 +1461,6 @@ export interface paths {
         };
         /**
          * Returns a project's events since a cursor, in order.
-         * @deprecated
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_project_events"];
@@ -2330,7 +2326,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Takes the problem `disk_errors`, `copy_late` or `no_backup` off the server's list.
+         * Takes a problem that can be dismissed, such as `no_backup`, off the server's list.
          * @description Admins.
          */
         post: operations["post_api_server_problems_code_dismiss"];
@@ -2409,14 +2405,12 @@ export interface paths {
         };
         /**
          * Returns the bandwidth limits for all of the caller's devices combined.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_bandwidth_limit"];
         put?: never;
         /**
          * Sets the bandwidth limits for all of the caller's devices combined, unless an admin has set them.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_bandwidth_limit"];
@@ -2437,7 +2431,6 @@ export interface paths {
         put?: never;
         /**
          * Creates a schedule for a folder on one of the caller's devices or, for admins, for a server task.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_schedule_create"];
@@ -2456,7 +2449,6 @@ export interface paths {
         };
         /**
          * Lists the caller's schedules, each with its next runs and its last result.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_schedule_list"];
@@ -2479,7 +2471,6 @@ export interface paths {
         put?: never;
         /**
          * Disables a schedule, and cancels its run.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_schedule_id_disable"];
@@ -2500,7 +2491,6 @@ export interface paths {
         put?: never;
         /**
          * Sets which folders a device shows and hides. Its other rules are preserved.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_selective_configure"];
@@ -2519,7 +2509,6 @@ export interface paths {
         };
         /**
          * Returns which folders a device shows and hides.
-         * @deprecated
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_selective_list_id"];
@@ -2542,7 +2531,6 @@ export interface paths {
         put?: never;
         /**
          * Starts a resumable upload, or returns an interrupted upload of the same file.
-         * @deprecated
          * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_start"];
@@ -2564,7 +2552,6 @@ export interface paths {
         post?: never;
         /**
          * Cancels an upload and discards the data received so far.
-         * @deprecated
          * @description Owners and editors of the destination project.
          */
         delete: operations["delete_api_sync_upload_id"];
@@ -2584,7 +2571,6 @@ export interface paths {
         put?: never;
         /**
          * Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.
-         * @deprecated
          * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_id_chunk_number"];
@@ -2603,7 +2589,6 @@ export interface paths {
         };
         /**
          * Returns the progress of an upload.
-         * @deprecated
          * @description Owners and editors of the destination project.
          */
         get: operations["get_api_sync_upload_id_progress"];
@@ -2626,7 +2611,6 @@ export interface paths {
         put?: never;
         /**
          * Renews an upload, and returns which chunks are missing.
-         * @deprecated
          * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_id_resume"];
@@ -3131,6 +3115,11 @@ export interface components {
              */
             last_seen_at?: string | null;
             name: string;
+            /**
+             * @description True if the device runs a release of Larder that is too old for this server, and cannot
+             *     send its changes. Omitted otherwise.
+             */
+            needs_upgrade?: boolean;
             /** @description True while the device is connected. */
             online: boolean;
             state?: components["schemas"]["DeviceState"] | null;
@@ -3308,6 +3297,7 @@ export interface components {
          *     - `link-expired`: The link has expired, has been used or revoked, or never existed.
          *     - `link-full`: The upload link has already received its limit of `max` files.
          *     - `link-traffic-limit`: The link has used up its budget for offloaded files.
+         *     - `device-too-old`: The device runs a release of Larder that the server no longer supports.
          *     - `server-restored`: The server was restored from a backup that is older than the cursor.
          *     - `room-not-found`: No open room has this code.
          *     - `part-damaged`: A part of a room transfer arrived damaged.
@@ -3326,7 +3316,7 @@ export interface components {
          *     - `unsent`: Command line only: changes to the path have not reached the server yet.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "device-too-old" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent";
         /** @description An audit log event. */
         Event: {
             /**
@@ -5492,7 +5482,7 @@ export interface components {
             /** @description True if the problem stays on the list until an admin dismisses it. */
             can_dismiss: boolean;
             /** @enum {string} */
-            code: "replaced" | "restored" | "restore_point_view" | "missing_segments" | "index_gaps" | "damaged_files" | "backup_damaged" | "drill_failed" | "disk_errors" | "incomplete_scrub" | "check_failed" | "not_stored" | "backup_low_space" | "backup_late" | "copy_late" | "no_standby" | "low_space" | "folder_missing" | "not_mounted" | "certificate_expiring" | "low_open_file_limit" | "notify_failing" | "no_backup";
+            code: "replaced" | "restored" | "restore_point_view" | "missing_segments" | "index_gaps" | "damaged_files" | "backup_damaged" | "drill_failed" | "disk_errors" | "incomplete_scrub" | "check_failed" | "not_stored" | "backup_low_space" | "backup_late" | "copy_late" | "no_standby" | "low_space" | "folder_missing" | "not_mounted" | "certificate_expiring" | "low_open_file_limit" | "not_migrated" | "notify_failing" | "no_backup";
             /** @description The disk, folder, amount or error concerned, if any. It never names a user's file. */
             detail?: string | null;
             /** @description What to do, in English. Commands are enclosed in backticks. */
@@ -5792,6 +5782,11 @@ export interface components {
             last_used?: components["schemas"]["TokenUse"] | null;
             /** @description The name that the user chose. */
             name: string;
+            /**
+             * @description True if the device runs a release of Larder that is too old for this server, and cannot
+             *     send its changes. Omitted otherwise.
+             */
+            needs_upgrade?: boolean;
             /**
              * @description The ID of the project that the token is restricted to, or null for all of the user's
              *     projects.

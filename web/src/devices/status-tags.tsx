@@ -1,6 +1,6 @@
 // Summarizes a device's status as tags.
 
-import { For, Show } from "solid-js";
+import { For, Match, Show, Switch } from "solid-js";
 import type { Device } from "../api/types";
 import { formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
@@ -16,9 +16,15 @@ export function StatusTags(props: { device: Device }) {
   const lacksPins = () => pins() !== "none" && pins() !== "complete";
   return (
     <span class="row wrap">
-      <Show when={props.device.online} fallback={<Tag icon="offline" text={offline()} />}>
-        <Tag icon="check" text={texts().online} class="good" />
-      </Show>
+      <Switch fallback={<Tag icon="offline" text={offline()} />}>
+        <Match when={props.device.online}>
+          <Tag icon="check" text={texts().online} class="good" />
+        </Match>
+        <Match when={props.device.needs_upgrade}>
+          <Tag icon="warning" text={texts().needsUpgrade} class="attention" />
+          <small class="muted">{texts().upgradeNote}</small>
+        </Match>
+      </Switch>
       <Show when={props.device.state}>
         {(state) => (
           <>

@@ -575,6 +575,10 @@ export const features: FeatureTexts = {
         "Der Server darf zu wenige Dateien öffnen",
         "Erhöhe die Grenze mit `ulimit -n 65536` oder `LimitNOFILE=65536`, und starte ihn neu.",
       ],
+      not_migrated: [
+        "Einige Daten einer früheren Version wurden nicht übernommen",
+        "Sie bleiben unverändert erhalten. Führe `larder doctor` auf dem Server aus, um zu sehen, was zu tun ist.",
+      ],
       notify_failing: [
         "Benachrichtigungen werden nicht zugestellt",
         "Behebe die Ursache, und sende mit `larder admin notify` eine Testnachricht.",
@@ -885,6 +889,9 @@ export const features: FeatureTexts = {
       online: "Online",
       offline: "Offline",
       seen: (time) => `Offline, zuletzt da: ${time}`,
+      needsUpgrade: "Braucht ein Update",
+      upgradeNote:
+        "Installiere auf diesem Gerät die neue Version von Larder. Bis dahin bleiben seine Änderungen dort.",
       paused: "Pausiert",
       sent: "Alles ist gesendet",
       pinsComplete: "Angeheftete Dateien sind offline bereit",

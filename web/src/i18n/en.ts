@@ -576,6 +576,10 @@ export const features = {
         "The server’s open file limit is too low",
         "Raise the limit with `ulimit -n 65536` or `LimitNOFILE=65536`, then restart the server.",
       ],
+      not_migrated: [
+        "Some data from an earlier version was not migrated",
+        "It is kept as it was. Run `larder doctor` on the server to see what to do with it.",
+      ],
       notify_failing: [
         "Notifications are not being delivered",
         "Fix the cause, then send a test message with `larder admin notify`.",
@@ -884,6 +888,8 @@ export const features = {
       online: "Online",
       offline: "Offline",
       seen: (time: string) => `Offline, last seen ${time}`,
+      needsUpgrade: "Needs an upgrade",
+      upgradeNote: "Install the new version of Larder on this device. Until then, its changes stay there.",
       paused: "Paused",
       sent: "All changes sent",
       pinsComplete: "Pinned files are ready offline",
