@@ -92,9 +92,22 @@ impl HeldLock {
     /// # Errors
     /// `Corrupt`.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let (lock, timeout_s, unconfirmed_boot_id, exempts_holder, boot_id, deadline) =
-            postcard::from_bytes::<(Lock, u64, String, bool, String, Duration)>(bytes)
-                .map_err(|e| Error::corrupt("invalid lock record").with_source(e))?;
+        let invalid = |error| Error::corrupt("invalid lock record").with_source(error);
+        let (lock, rest): (Lock, _) = postcard::take_from_bytes(bytes).map_err(invalid)?;
+
+        // The first release stored only the lock, which then ends at its wall-clock expiry.
+        let (timeout_s, unconfirmed_boot_id, exempts_holder, boot_id, deadline) = match rest {
+            [] => (
+                MAX_LOCK_TIMEOUT_S,
+                String::new(),
+                false,
+                String::new(),
+                Duration::ZERO,
+            ),
+            _ => postcard::from_bytes::<(u64, String, bool, String, Duration)>(rest)
+                .map_err(invalid)?,
+        };
+
         let lock = Lock {
             timeout_s: timeout_s.min(MAX_LOCK_TIMEOUT_S),
             exempts_holder,
@@ -176,5 +189,28 @@ mod tests {
             };
             assert_eq!(decode(&held.encode()), held);
         }
+    }
+
+    #[test]
+    fn lock_encoding_is_stable() {
+        let bare = b"\x01t\x07\x01\x00\x04<a/>\x03ann\x0a";
+        let full = [&bare[..], b"\x3c\x01u\x01\x01b\x09\x02"].concat();
+
+        let old = HeldLock::decode(bare).expect("the record is readable");
+        assert_eq!((old.lock.root, old.lock.expires), (NodeId(7), Timestamp(5)));
+        assert_eq!(old.lock.timeout_s, MAX_LOCK_TIMEOUT_S);
+        assert_eq!((&old.boot_id, &old.unconfirmed_boot_id), (&None, &None));
+
+        let held = HeldLock {
+            lock: Lock {
+                timeout_s: 60,
+                exempts_holder: true,
+                ..old.lock
+            },
+            deadline: Duration::new(9, 2),
+            boot_id: Some("b".into()),
+            unconfirmed_boot_id: Some("u".into()),
+        };
+        assert_eq!(held.encode(), full);
     }
 }
