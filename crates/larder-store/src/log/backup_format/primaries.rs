@@ -46,9 +46,10 @@ pub(crate) struct EpochMarker {
     /// The primary's host name, for messages.
     pub host: String,
     /// True if the primary has a WAL tail.
+    #[serde(deserialize_with = "default_if_absent")]
     pub is_in_cluster: bool,
     /// The state from which the primary continued. `None` if the marker replaces a lost one.
-    #[serde(deserialize_with = "none_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub start: Option<EpochStart>,
 }
 
@@ -71,11 +72,11 @@ impl EpochStart {
     }
 }
 
-/// Decodes an optional last field, which older markers lack.
-fn none_if_absent<'de, D: Deserializer<'de>>(
+/// Decodes a trailing field, which the markers of older releases lack.
+fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
     deserializer: D,
-) -> std::result::Result<Option<EpochStart>, D::Error> {
-    Ok(Option::deserialize(deserializer).unwrap_or(None))
+) -> std::result::Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 /// The result of [`find_newest`].
@@ -278,7 +279,7 @@ pub(crate) fn find_newest(
         {
             first = number;
             stored = stored.max(Some(number));
-            found = Some(copy);
+            found = copy;
         }
 
         let mut number = match &found {
@@ -455,9 +456,18 @@ pub(crate) fn lost_error(names: &[String]) -> Error {
     })
 }
 
-/// Returns the number of a recent manifest of `epoch`, and a copy of it.
-fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, BackupManifest)>> {
-    look_up(objects, &hint_name(epoch))
+/// Returns the number of a recent manifest of `epoch`, and a copy of it. The first release with
+/// backups stored only the number.
+fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, Option<BackupManifest>)>> {
+    let name = hint_name(epoch);
+    let bytes = match look_up_bytes(objects, &name)? {
+        Ok(bytes) => bytes,
+        Err(loss) => return Ok(Err(loss)),
+    };
+    match manifest::decode(&name, &bytes) {
+        Ok((number, copy)) => Ok(Ok((number, Some(copy)))),
+        Err(_) => Ok(Ok((manifest::decode(&name, &bytes)?, None))),
+    }
 }
 
 /// Reads and decodes an object that may be lost.
@@ -533,4 +543,28 @@ pub(crate) fn last_name(epoch: u32) -> String {
 /// Returns the name of the hint of `epoch`.
 pub(crate) fn hint_name(epoch: u32) -> String {
     format!("newest/{epoch:08x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_naming_is_stable() {
+        let names = [
+            &claim_names(1)[..],
+            &[last_name(1), hint_name(1), entry_name(1, 10)],
+            &[
+                manifest::part_name(1, 2, &(3..16)),
+                manifest::meta_name(1, 2),
+            ],
+            &[manifest::file_name(1, 2), super::super::row_name(17)],
+        ];
+        assert_eq!(
+            names.concat().join(" ").as_bytes(),
+            b"asked/00000001 taken/00000001 owner/00000001 last/00000001 newest/00000001 \
+              state/00000001/0000000a log/00000001/00000002/00000003-00000010 \
+              head/00000001/00000002 file/00000001/00000002 tail/0000000000000011"
+        );
+    }
 }
