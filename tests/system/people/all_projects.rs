@@ -629,7 +629,7 @@ fn damage_catalog(data: &Path, id: &str) {
         trace: None,
     };
     let store = LogStore::open(data, LogSettings::default(), &deps).expect("the store opens");
-    let edit = (KvCatalog::TOTALS_KEY.to_vec(), Some(vec![0xff]));
+    let edit = (KvCatalog::TOTALS_KEY.to_vec(), Some(Vec::new()));
     ProjectKv::new(store.kv(), project.number)
         .apply(WriteBatch::from_edits(vec![edit]))
         .expect("the record is written");

@@ -247,6 +247,19 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
+/// Checks the format byte of a value of the index.
+///
+/// # Errors
+/// `Unsupported` if the value has a newer format. The log and the index have checksums, so such a
+/// value is not damage, and must not be skipped or repaired.
+pub fn check_format(bytes: &[u8]) -> Result<()> {
+    if bytes.first().is_some_and(|format| *format > FORMAT) {
+        let message = "a catalog record was written by a newer version of Larder";
+        return Err(Error::unsupported(message).with_hint("install that version"));
+    }
+    Ok(())
+}
+
 /// Decodes a value of the index.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     decode_first(bytes).map(|(value, _)| value)
@@ -254,6 +267,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 
 /// Decodes a value; returns it with the bytes that follow it.
 pub(super) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
+    check_format(bytes)?;
     match bytes.split_first() {
         Some((&FORMAT, rest)) => postcard::take_from_bytes(rest)
             .map_err(|e| Error::corrupt("invalid catalog record").with_source(e)),

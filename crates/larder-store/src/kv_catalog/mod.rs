@@ -32,7 +32,7 @@ mod txn;
 mod versioned_records;
 
 pub(crate) use drafts::is_purge_mark;
-pub use keys::{OUTBOX_PREFIX, decode, encode};
+pub use keys::{OUTBOX_PREFIX, check_format, decode, encode};
 pub use pages::PageMarker;
 pub use space::{HistorySize, ReferencedSpace};
 pub use transact::{ApplyOps, Transactional};

@@ -5,6 +5,7 @@ mod copies;
 mod costs;
 mod damage;
 mod fixture;
+mod formats;
 mod full_store;
 mod histories;
 mod loss;

@@ -255,6 +255,14 @@ impl Disk {
     /// # Errors
     /// Same as [`Disk::lock`].
     pub(crate) fn lock_root(&self) -> Result<DataDirLock> {
+        // Everything that changes a store takes this lock first, so this is where a newer store is
+        // refused. An unreadable superblock is left for recovery to report.
+        if let Ok(Some(bytes)) = self.read(superblock::FILE_NAME)
+            && Superblock::decode(&bytes) == DecodedSuperblock::Unsupported
+        {
+            return Err(superblock::unsupported_error());
+        }
+
         self.create_root()?;
         if let Some(Ok(file)) = self.path_in_base("lock").map(File::open) {
             return match fs::flock(&file, FlockOperation::NonBlockingLockShared) {

@@ -2,7 +2,7 @@
 //! `docs/format/drive.md` specifies the layout and the format versions.
 
 use super::position::LogPosition;
-use larder_core::chunker;
+use larder_core::{Error, chunker};
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "superblock";
@@ -95,7 +95,8 @@ impl Superblock {
 
     /// Decodes a superblock.
     pub(crate) fn decode(bytes: &[u8]) -> DecodedSuperblock {
-        let Ok(bytes) = <&[u8; SUPERBLOCK_BYTES]>::try_from(bytes) else {
+        // A later version may append fields, but keeps the meaning of the version and the checksum.
+        let Some((bytes, appended)) = bytes.split_first_chunk::<SUPERBLOCK_BYTES>() else {
             return DecodedSuperblock::Damaged;
         };
         let word = |at| u32::from_le_bytes(read_array(bytes, at));
@@ -112,6 +113,9 @@ impl Superblock {
         };
         if bytes[96..108] != chunker_bytes() {
             return DecodedSuperblock::Unsupported;
+        }
+        if !appended.is_empty() {
+            return DecodedSuperblock::Damaged;
         }
 
         let index = match word(12) {
@@ -130,6 +134,12 @@ impl Superblock {
             key_check: read_array(bytes, 112),
         })
     }
+}
+
+/// Returns the error for a store whose superblock is [`DecodedSuperblock::Unsupported`].
+pub(crate) fn unsupported_error() -> Error {
+    Error::unsupported("the store was written by another version of Larder")
+        .with_hint("install that version")
 }
 
 fn read_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

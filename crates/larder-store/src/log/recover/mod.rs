@@ -323,10 +323,7 @@ fn load_superblock(
             (found, found.boot_id == boot_id && !deps.boot_id.is_empty())
         }
         Some(superblock::DecodedSuperblock::Unsupported) => {
-            return Err(
-                Error::unsupported("the store was written by another version of Larder")
-                    .with_hint("install that version"),
-            );
+            return Err(superblock::unsupported_error());
         }
         Some(superblock::DecodedSuperblock::Damaged) | None => match segments::detect_format(disk)?
         {
