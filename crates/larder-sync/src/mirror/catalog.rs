@@ -156,8 +156,9 @@ impl Mirror {
     /// number.
     ///
     /// # Errors
-    /// Any error from the index. The first time a mirror is opened, it also fetches the root folder
-    /// from the server, which may fail.
+    /// `Unsupported` if a newer version of Larder wrote the outbox; any error from the index. The
+    /// first time a mirror is opened, it also fetches the root folder from the server, which may
+    /// fail.
     pub fn open(
         catalog: Arc<dyn Transactional>,
         origin: Arc<dyn Origin>,
@@ -191,6 +192,8 @@ impl Mirror {
             on_changed: OnceLock::new(),
             remote_locks: Mutex::default(),
         };
+
+        mirror.store.check_format()?;
 
         let is_new = mirror.local().record(RawTable::Mirror, CURSOR)?.is_none();
         if is_new {

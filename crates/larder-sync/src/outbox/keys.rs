@@ -44,7 +44,7 @@ pub(crate) const GROWTH: &[u8] = b"growth";
 pub(crate) const SERVER_SPACE: &[u8] = b"server-space";
 /// Record key for the progress of reconciliation, in JSON.
 pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
-/// Record key with which older builds noted that any part of the mirror may be outdated.
+/// Record key with which older releases noted that any part of the mirror may be outdated.
 pub(super) const ALL_OUTDATED: &[u8] = b"doubt";
 /// Record key for the numbers of the entries that were skipped when later ones were claimed for
 /// sending, and can therefore still be modified. Stored in JSON.

@@ -66,7 +66,7 @@ use larder_core::{
 };
 use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use larder_store::kv::KeyValue;
-use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn, decode};
+use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn, check_format, decode};
 use larder_store::{Catalog, Commit, Committed, Durability};
 use outdated::DueItem;
 use std::collections::{BTreeMap, HashSet};
@@ -96,6 +96,22 @@ impl MirrorStore {
     /// Returns the catalog, for reading. It never contacts the server.
     pub fn catalog(&self) -> &dyn Catalog {
         &*self.catalog
+    }
+
+    /// Checks that this version of Larder can read the outbox, without changing anything.
+    ///
+    /// # Errors
+    /// `Unsupported` if an entry has a newer format. Damage is reported when an entry is sent,
+    /// because it must not keep the files from being read.
+    pub(crate) fn check_format(&self) -> Result<()> {
+        let entries = paginate(|last: Option<&KeyValue>| {
+            let after = last.map(|(key, _)| &key[..]);
+            self.catalog.pairs(OUTBOX_PREFIX, after, PAGE_SIZE)
+        });
+        for (_, value) in entries.map_while(Result::ok) {
+            check_format(&value)?;
+        }
+        Ok(())
     }
 
     /// Applies a local commit, and queues its changes to names and nodes in the outbox.
@@ -217,13 +233,25 @@ impl MirrorStore {
     }
 
     /// Returns when the first entry of the outbox was queued, or `None` if the outbox is empty.
-    pub(crate) fn oldest_queued_at(&self) -> Result<Option<Timestamp>> {
+    pub fn oldest_queued_at(&self) -> Result<Option<Timestamp>> {
         let Some(first) = self.queued(0, 1)?.pop() else {
             return Ok(None);
         };
         // The entry may have been acknowledged in the meantime.
-        let stored = self.catalog.value(&keys::entry(first.number))?;
-        Ok(stored.map(|stored| versions::parse_trailer(Some(stored)).queued_at))
+        let Some(stored) = self.catalog.value(&keys::entry(first.number))? else {
+            return Ok(None);
+        };
+        let queued_at = versions::parse_trailer(Some(stored)).queued_at;
+        if queued_at != versions::LONG_AGO {
+            return Ok(Some(queued_at));
+        }
+
+        // Older releases stored no time with an entry, but the change set the ctime of its nodes.
+        let mut ctimes = Vec::new();
+        for id in first.steps.iter().flat_map(|step| step.touched().nodes) {
+            ctimes.extend(existing(self.catalog.node(id))?.map(|node| node.ctime));
+        }
+        Ok(ctimes.into_iter().min())
     }
 
     /// Returns the state of the outbox.

@@ -27,6 +27,9 @@ const GUARANTEED_BYTES: u64 = 8 * MIB;
 /// The minimum size that a version counts with, which bounds the number of versions.
 const MIN_COST_BYTES: u64 = 32 << 10;
 
+/// When an entry without a trailer counts as queued.
+pub(super) const LONG_AGO: Timestamp = Timestamp(0);
+
 /// The facts that are stored after an entry's steps.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct EntryTrailer {
@@ -57,15 +60,21 @@ pub(super) fn parse_trailer(entry: Option<Vec<u8>>) -> EntryTrailer {
     match decode::<(u128, Vec<OutboxStep>, EntryTrailer)>(&entry.unwrap_or_default()) {
         Ok((_, _, trailer)) => trailer,
         Err(_) => EntryTrailer {
-            queued_at: Timestamp(0),
+            queued_at: LONG_AGO,
             fate: Fate::Undecided,
         },
     }
 }
 
 pub(super) fn save_with_trailer(txn: &mut Txn<'_>, entry: &QueuedEntry, trailer: EntryTrailer) {
-    let value = encode(&(entry.op_id.0, &entry.steps, trailer));
-    txn.write(keys::entry(entry.number), Some(value));
+    txn.write(
+        keys::entry(entry.number),
+        Some(encode_entry(entry, trailer)),
+    );
+}
+
+fn encode_entry(entry: &QueuedEntry, trailer: EntryTrailer) -> Vec<u8> {
+    encode(&(entry.op_id.0, &entry.steps, trailer))
 }
 
 /// Keeps the content of `entry`, which was replaced at `ended_at`, if it deserves a version.
@@ -213,4 +222,31 @@ fn total_bytes(txn: &Txn<'_>) -> Result<u64> {
 fn save_total_bytes(txn: &mut Txn<'_>, bytes: u64) -> Result<()> {
     let record = (bytes > 0).then(|| keys::to_json(&bytes));
     txn.set_record(RawTable::PushState, keys::VERSION_BYTES, record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_core::{NodeId, OpId};
+
+    #[test]
+    fn entry_encoding_is_stable() {
+        let entry = QueuedEntry {
+            number: 0,
+            op_id: OpId(7),
+            steps: vec![OutboxStep::Xattr {
+                node: NodeId(9),
+                name: b"a".to_vec(),
+                value: None,
+            }],
+        };
+        let trailer = EntryTrailer {
+            queued_at: Timestamp(2),
+            fate: Fate::Kept { cost_bytes: 5 },
+        };
+        assert_eq!(
+            encode_entry(&entry, trailer),
+            b"\x01\x07\x01\x03\x09\x01a\x00\x04\x01\x05"
+        );
+    }
 }

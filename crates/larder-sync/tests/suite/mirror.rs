@@ -11,6 +11,7 @@ mod deleted_folders;
 mod device;
 mod documents;
 mod following;
+mod formats;
 mod histories;
 mod hold;
 mod identical;
