@@ -186,3 +186,25 @@ impl Provenance {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forwarding_encoding_is_stable() {
+        let forwarding = Forwarding {
+            project: ProjectNumber(1),
+            top: NodeId(2),
+            copy: NodeId(3),
+        };
+        let Op::SetRecord { key, value, .. } = forwarding.record_op(NodeId(4)) else {
+            panic!("a record is stored");
+        };
+        assert_eq!(key, b"\0\0\0\0\0\0\0\x04");
+        assert_eq!(
+            value.unwrap_or_default(),
+            b"\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03"
+        );
+    }
+}

@@ -205,4 +205,12 @@ mod tests {
             [false, true, true, false]
         );
     }
+
+    #[test]
+    fn range_encoding_is_stable() {
+        let mut used = UsedBlocks::new(3);
+        assert_eq!(used.reserve(9).map(|ids| ids.start), Some(0x0300_9000_0000));
+        let bytes = used.encode();
+        assert_eq!((&bytes[..6], bytes.len()), (&b"\0\0\0\x03\0\x02"[..], 516));
+    }
 }

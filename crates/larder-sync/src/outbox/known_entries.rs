@@ -92,3 +92,23 @@ pub(super) fn mark_merged(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
 pub(super) fn mark_fully_known(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     txn.apply(KnownEntries::All.record(folder))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_encoding_is_stable() {
+        let name = Name::new("x").expect("the name is valid");
+        let markers = [
+            KnownEntries::Nothing,
+            KnownEntries::UpTo(name),
+            KnownEntries::All,
+            KnownEntries::Outdated,
+        ];
+        assert_eq!(
+            markers.map(|marker| marker.encode()).join(&b' '),
+            b"n ux a o"
+        );
+    }
+}
