@@ -88,10 +88,9 @@ class Log:
             for (number,) in struct.iter_unpack("<I", listed[24:-4]):
                 if number not in self.segments:
                     problems.append(f"segment {number} is missing, so any file may be outdated or absent")
-        if (folder / "copy-state").exists():
-            sys.exit(f"rename copy-state in {folder} to backup-state first")
+        has_backup = any((folder / name).exists() for name in ("backup-state", "copy-state"))
         # With a backup, all segments but the last may be offloaded, which must not look like a torn write.
-        self.backed_up_end = max(self.segments, default=0) << 32 if (folder / "backup-state").exists() else 0
+        self.backed_up_end = max(self.segments, default=0) << 32 if has_backup else 0
         self.replay(headers)
 
     def read(self, position, length):
