@@ -108,6 +108,14 @@ fn service_on_a_data_disk_survives_reboots_and_losses() {
 }
 
 #[test]
+fn an_upgrade_restarts_the_service_and_reports_a_failure() {
+    let Some(root) = container() else {
+        return;
+    };
+    boot(&root, "guest.sh", &["upgrade_package"]);
+}
+
+#[test]
 fn a_synced_folder_survives_reboots_and_crashes() {
     let Some(root) = container() else {
         return;

@@ -215,6 +215,25 @@ with_failing_service() {
     soon sh -c 'larder status 2>&1 | grep "not mounted at /home"'
 }
 
+upgrade_package() {
+    dpkg -i /larder.deb
+    systemctl start larder
+    before=$(systemctl show --property=MainPID larder)
+    dpkg -i /larder.deb
+    systemctl is-active larder
+    [ "$(systemctl show --property=MainPID larder)" != "$before" ]
+
+    # The running server has not read this setting, but the next one rejects it.
+    echo 'no-such-setting = 1' >/etc/larder/larder.toml
+    refused "larder.service did not start" dpkg -i /larder.deb
+    soon sh -c 'journalctl -u larder -n 20 | grep no-such-setting'
+
+    rm /etc/larder/larder.toml
+    eval "$(sed -n '/dpkg --configure/s/sudo //gp' /tmp/refused)"
+    systemctl is-active larder
+    dpkg-query --status larder | grep -x 'Status: install ok installed'
+}
+
 as_anna() { runuser -u anna -- env XDG_RUNTIME_DIR=/run/anna "$@"; }
 # Starts Anna's user manager, as a login would. The container has no PAM stack for that.
 log_anna_in() {
