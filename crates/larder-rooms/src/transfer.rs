@@ -24,7 +24,7 @@ const PERSON_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The error message of a transfer whose sender has left, or has been absent for too long.
 pub(crate) const SENDER_LEFT: &str = "the sender has left";
 
-/// A message about a transfer, with the fields that clients of the earlier specification expect at
+/// A message about a transfer, with the fields that clients of the specification expect at
 /// the top level. Source: `docs/guide/compatibility.md`.
 #[derive(Serialize)]
 struct Announcement<'a> {
