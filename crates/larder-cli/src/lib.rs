@@ -123,7 +123,6 @@ enum Command {
 #[expect(clippy::large_enum_variant, reason = "a process has one command")]
 enum EverydayCommand {
     Up(UpArgs),
-    #[command(alias = "down")]
     Stop(StopArgs),
     Login(LoginArgs),
     Logout(LogoutArgs),
@@ -237,9 +236,22 @@ fn run() -> ExitCode {
         Err(error) => return failure::report(&error, as_json),
     };
 
+    if command.migrates() {
+        migrate_user_state(&context);
+    }
     match command.run(&context) {
         Ok(code) => code,
         Err(error) => failure::report(&context.explain(error), as_json),
+    }
+}
+
+/// Converts what earlier releases have stored for this user's devices. A failure is only a warning
+/// here, because the command may not need that state.
+fn migrate_user_state(context: &CliContext) {
+    let data = context.store().ok().map(|store| store.data);
+    let sync_state = sync_state::state_directory(context);
+    for error in larder_device::migrate::user_state(data.as_deref(), sync_state.as_deref()) {
+        tracing::warn!(%error, "cannot upgrade stored data");
     }
 }
 
@@ -275,6 +287,14 @@ fn report_parse_outcome(outcome: clap::Error) -> ExitCode {
 }
 
 impl Command {
+    /// Returns false for the commands that must leave the data of earlier releases as it is.
+    fn migrates(&self) -> bool {
+        match self {
+            Command::Everyday(command) => !matches!(command, EverydayCommand::Export(_)),
+            Command::Admin(command) => !command.ignores_config(),
+        }
+    }
+
     fn run(self, context: &CliContext) -> Result<ExitCode> {
         match self {
             Command::Everyday(command) => command.run(context),
@@ -372,7 +392,7 @@ mod tests {
 
     #[test]
     fn everyday_commands_are_not_under_admin() {
-        for command in ["logout https://host", "down", "block list", "rules", "push"] {
+        for command in ["logout https://host", "stop", "block list", "rules", "push"] {
             assert!(parse(&format!("larder {command}")).is_ok(), "{command}");
             assert!(
                 parse(&format!("larder admin {command}")).is_err(),

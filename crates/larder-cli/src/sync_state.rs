@@ -3,17 +3,13 @@
 use crate::context::CliContext;
 use larder_core::Result;
 use larder_daemon::config::options::ServerOptions;
-use larder_device::folders::StoredPath;
-use larder_device::folders::pair::{self, SyncPair};
+use larder_device::folders::pair::{self, STATE_DIR, SyncPair};
 use larder_sync::SharedIds;
 use larder_sync::folder::OwnFiles;
+use larder_system::directory_format::SYNC_STATE;
 use larder_system::{data_directory, paths};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-
-/// The directory that holds the state of all synced folders. This name is excluded from syncing, in
-/// case the directory is inside a synced folder.
-const STATE_DIR: &str = ".larder-sync";
+use std::path::PathBuf;
 
 /// Returns the directory that holds the state of all synced folders. Root does not create it in
 /// another user's drive, such as the system service's drive.
@@ -25,7 +21,7 @@ pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
             return Some(dir);
         }
     }
-    Some(paths::user_data()?.join(STATE_DIR))
+    pair::default_state_root()
 }
 
 /// Returns all folders that this user has synced.
@@ -45,24 +41,6 @@ pub fn own_files(context: &CliContext) -> OwnFiles {
 /// synced folders and uploads share the pool.
 pub fn shared_ids(context: &CliContext, login: &str, project: &str) -> Result<SharedIds> {
     let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
+    SYNC_STATE.check(&state_root)?;
     Ok(pair::shared_ids(&state_root, login, project))
-}
-
-/// Returns the data directory and local folder of each publication from before devices ran them.
-/// `data` is checked in addition to the default directories.
-pub fn old_publications(data: Option<&Path>) -> Vec<(PathBuf, PathBuf)> {
-    let mut candidates = Vec::from_iter(data.map(Path::to_owned));
-    if let Some(Ok(entries)) = paths::published_data().map(std::fs::read_dir) {
-        candidates.extend(entries.flatten().map(|entry| entry.path()));
-    }
-
-    let mut found = Vec::new();
-    for data in candidates {
-        if let Ok(record) = std::fs::read(data.join("publication.json"))
-            && let Ok(StoredPath(dir)) = serde_json::from_slice(&record)
-        {
-            found.push((data, dir));
-        }
-    }
-    found
 }

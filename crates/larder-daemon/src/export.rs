@@ -22,7 +22,8 @@ use larder_store::catalog::{
 use larder_store::log::LogStore;
 use larder_store::{Catalog, ChunkStore, KvCatalog, ProjectKv, Projects};
 use larder_sync::outbox::MirrorStore;
-use larder_system::data_directory::{contains_drive, create_private, is_device};
+use larder_system::data_directory::{create_private, is_device};
+use larder_system::paths::contains_store;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -87,11 +88,13 @@ pub fn export(
         let error = Error::io(format!("read {}", settings.data.display()), error);
         return Err(error.with_hint("run the export as the directory's owner, or with sudo"));
     }
-    if !contains_drive(&settings.data) {
-        return Err(Error::not_found(format!(
-            "no drive found in {}",
-            settings.data.display()
-        )));
+    let unmerged = larder_device::migrate::unmerged_stores(&settings.data);
+    if !contains_store(&settings.data) {
+        let error = Error::not_found(format!("no drive found in {}", settings.data.display()));
+        return Err(match unmerged.first().and_then(|dir| dir.parent()) {
+            Some(parent) => error.with_hint(format!("export each folder in {}", parent.display())),
+            None => error,
+        });
     }
     migrate::directory::check(&settings.data)?;
     if fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -114,7 +117,11 @@ pub fn export(
         closed.and(exported)
     });
     let removed = fs::remove_dir_all(&scratch);
-    let report = exported?;
+    let mut report = exported?;
+    report.skipped.extend(unmerged.iter().map(|dir| Skipped {
+        path: dir.display().to_string(),
+        reason: "this cache has not been upgraded, and has to be exported by itself".to_owned(),
+    }));
     removed.map_err(|e| Error::io(format!("remove {}", scratch.display()), e))?;
 
     File::open(target)

@@ -17,6 +17,7 @@ use larder_device::paused_paths::PAUSED_FILE;
 use larder_device::project_url::device_directory;
 use larder_device::sent_marker;
 use larder_system::data_directory::ORIGIN_FILE;
+use larder_system::directory_format::FORMAT_FILE;
 use larder_system::paths;
 use serde::Serialize;
 use std::path::Path;
@@ -27,7 +28,7 @@ use std::{fs, io};
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a device stores in its data directory. The origin file comes last, so that the remains of
 /// an interrupted removal still have an owner.
-const CACHE_ENTRIES: [&str; 18] = [
+const CACHE_ENTRIES: [&str; 19] = [
     "segments",
     "index",
     "staging",
@@ -44,6 +45,7 @@ const CACHE_ENTRIES: [&str; 18] = [
     FOLDERS_FILE,
     MOUNT_POINTS_FILE,
     sent_marker::FILE_NAME,
+    FORMAT_FILE,
     "lock",
     ORIGIN_FILE,
 ];

@@ -7,7 +7,8 @@ use larder_client::save_json;
 use larder_core::{Error, Result};
 use larder_drive::fetch::INDEXERS;
 use larder_store::log::Disk;
-use larder_system::paths::config_directory;
+use larder_system::directory_format::LOGINS;
+use larder_system::paths::{config_directory, logins_directory};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -26,8 +27,12 @@ impl BlockedPrograms {
     /// Loads the user's list.
     ///
     /// # Errors
-    /// `Corrupt` if the file cannot be parsed; I/O errors.
+    /// `Unsupported` if a newer release has saved this user's logins, whose version covers the list
+    /// too. `Corrupt` if the file cannot be parsed; I/O errors.
     pub fn load() -> Result<Self> {
+        if let Some(logins) = logins_directory() {
+            LOGINS.check(&logins)?;
+        }
         let Some(folder) = config_directory() else {
             return Ok(Self::default());
         };

@@ -13,17 +13,20 @@
 //! Another account may log in at the same address later, so caches and sync state belong to
 //! [`RegisteredServer::id`] rather than to a URL.
 
+use crate::account_ids;
 use crate::certificates::parse_trust_anchors;
 use crate::client::new_client;
+use crate::state_file::not_migrated_error;
 use larder_client::save_json;
 use larder_client::{ApiClient, Credentials, HostTrust, HttpOrigin, RateLimiter};
-use larder_core::{ChunkId, Error, Result};
+use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
 use larder_rest_proto::NewPassword;
 use larder_store::log::Disk;
 use larder_sync::LabelFn;
 use larder_system::clock::format_day;
+use larder_system::directory_format::{Age, LOGINS};
 use larder_system::paths::logins_directory;
 use larder_system::public_url::{PublicUrl, is_this_machine};
 use serde::{Deserialize, Serialize};
@@ -45,13 +48,15 @@ pub struct RegisteredServer {
     /// The URLs of the later logins, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_urls: Vec<String>,
-    /// A hash of the server's identifier for the account.
+    /// A hash of the server's identifier for the account, or the ID under which this machine has
+    /// stored the account's state before it knew that identifier.
     pub account: String,
     /// User who owns the device.
     pub user: String,
     /// The device's name on the server.
     pub device: String,
     /// The device's ID on the server, which changes if the machine logs in after a revocation.
+    /// It stays empty for a device whose release did not save it. See [`Self::id_on_server`].
     pub device_id: String,
     /// Token with which the device authenticates.
     pub token: String,
@@ -71,10 +76,14 @@ impl RegisteredServer {
     }
 
     /// Returns the path of the file that stores the login for the server at `url`.
+    ///
+    /// # Errors
+    /// `Invalid` without a home directory, and `Unsupported` if a newer release has saved logins.
     pub fn path(url: &str) -> Result<PathBuf> {
         let folder = logins_directory().ok_or_else(|| {
             Error::invalid("cannot save the token: this user has no home directory")
         })?;
+        LOGINS.check(&folder)?;
         Ok(folder.join(format!("{}.json", login_file_stem(url))))
     }
 
@@ -94,6 +103,18 @@ impl RegisteredServer {
     /// and at any address, and differs for every other user or drive.
     pub fn id(&self) -> &str {
         &self.account
+    }
+
+    /// Returns the ID under which the server lists this device.
+    ///
+    /// # Errors
+    /// Errors from the server, which is asked if the login does not have the ID.
+    pub fn id_on_server(&self) -> Result<String> {
+        if self.device_id.is_empty() {
+            fetch_device_id(&self.connection()?)
+        } else {
+            Ok(self.device_id.clone())
+        }
     }
 
     /// Loads the login with this [ID](Self::id), which was last seen at `url`.
@@ -218,6 +239,10 @@ impl RegisteredServer {
         if *drive == self.saved_drive() {
             return Ok(());
         }
+        let account = account_hash(drive);
+        if !drive.account.is_empty() && account != self.account {
+            account_ids::confirm(&self.account, &account)?;
+        }
         save_private(&self.drive_path()?, drive)
     }
 
@@ -235,13 +260,14 @@ impl RegisteredServer {
         let corrupt = || Error::corrupt(path.display().to_string());
         let fields = serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
         let Ok(server) = serde_json::from_value::<Self>(fields) else {
-            let message = format!(
-                "{} was written by another version of Larder",
-                path.display()
-            );
-            return Err(Error::unsupported(message).with_hint(format!(
-                "use that version, or move the file elsewhere and run `larder login {url}`"
-            )));
+            let error = not_migrated_error(path);
+            let dir = path.parent().unwrap_or(path);
+            return Err(match LOGINS.check(dir)? {
+                Age::Older => error,
+                Age::Current => error.with_hint(format!(
+                    "move the file elsewhere and run `larder login {url}`"
+                )),
+            });
         };
 
         if server.url != url {
@@ -255,9 +281,13 @@ impl RegisteredServer {
         Ok(server)
     }
 
-    /// Returns true if this machine is registered with the server at `url`.
+    /// Returns true if this machine is registered with the server at `url`. Also returns true if a
+    /// newer release has saved the logins, so that loading the login reports that.
     pub fn is_registered(url: &str) -> bool {
-        Self::path(&Self::first_url(url)).is_ok_and(|path| path.exists())
+        match Self::path(&Self::first_url(url)) {
+            Ok(path) => path.exists(),
+            Err(error) => error.kind() == ErrorKind::Unsupported,
+        }
     }
 
     /// Saves this login, replacing any previous one for the same server.
@@ -265,7 +295,7 @@ impl RegisteredServer {
         self.save(&Self::path(&self.url)?)
     }
 
-    fn save(&self, path: &Path) -> Result<()> {
+    pub(crate) fn save(&self, path: &Path) -> Result<()> {
         save_private(path, self)
     }
 
@@ -456,6 +486,17 @@ pub(crate) fn account_hash(drive: &WireDrive) -> String {
 /// `Denied` if the token is rejected, and network errors.
 pub(crate) fn fetch_drive(connection: &ApiClient) -> Result<WireDrive> {
     connection.json(http::Method::GET, "drive", Vec::new())
+}
+
+/// Asks the server for the ID of the device that `connection` authenticates as.
+pub(crate) fn fetch_device_id(connection: &ApiClient) -> Result<String> {
+    #[derive(Deserialize)]
+    struct Device {
+        id: String,
+    }
+
+    let device: Device = connection.json(http::Method::GET, "/api/devices/current", Vec::new())?;
+    Ok(device.id)
 }
 
 /// Makes `connection` send the two-factor `code` with its requests, if a code is given.

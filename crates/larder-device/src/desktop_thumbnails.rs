@@ -5,8 +5,8 @@
 //! request every thumbnail. A thumbnailer of our own would not work, because GNOME runs it without
 //! network access.
 
-use crate::origin_file::read_json;
 use crate::session::RemoteSession;
+use crate::state_file::read_json;
 use larder_client::{HttpOrigin, save_json};
 use larder_core::{Error, ManifestRoot, NodeId, Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};

@@ -14,6 +14,7 @@ use crate::follower::DeviceFollower;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
 use crate::limit_sync::LimitSyncer;
 use crate::meter::BandwidthMeter;
+use crate::migrate;
 use crate::origin_file::OriginFile;
 use crate::paused_paths::PausedPaths;
 use crate::peer_server::PeerServer;
@@ -29,6 +30,7 @@ use larder_drive::fetch::FetchSettings;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
+use larder_store::log::LogDeps;
 use larder_store::{Capacity, CapacityStore, ProjectStore};
 use larder_sync::Siblings;
 use larder_sync::evictor::{DiskUsage, FreeReport, SkippedProject};
@@ -62,11 +64,14 @@ pub struct DeviceSettings {
     pub conflicts: ConflictPolicy,
     /// Whether to fetch files that are pinned by rules.
     pub fetch_pinned: bool,
+    /// What the store was opened with, which also opens the stores of earlier releases.
+    pub log_deps: LogDeps,
 }
 
 /// The projects of one drive on this machine.
 pub struct Device {
     data: PathBuf,
+    log_deps: LogDeps,
     pub(crate) deps: DeviceDeps,
     state: Arc<RwLock<DeviceState>>,
     /// Held while the list of projects is changed or projects are opened, which may wait for the
@@ -213,6 +218,7 @@ impl Device {
             paused_paths: PausedPaths::open(&data, &local_transfers)?,
             folders: Folders::open(&data, activity.clone()),
             data,
+            log_deps: settings.log_deps.clone(),
             state,
             settings: Mutex::new(MirrorSettings {
                 fetch: settings.fetching,
@@ -242,6 +248,7 @@ impl Device {
                 local_transfers,
                 mirrors: Siblings::default(),
                 activity,
+                migrate_trash: migrate::trash::record_entries,
             },
         };
         device.forget_past(&[]);
@@ -325,6 +332,7 @@ impl Device {
             limiter: deps.limiter.clone(),
             transfers: deps.local_transfers.clone(),
             machine,
+            migrate_journal: migrate::synced::prepare_run,
         };
         folders::start(&self.folders, env)
     }
@@ -497,9 +505,28 @@ impl Device {
     pub fn mark_if_all_sent(&self) {
         let projects = self.known().projects;
         let has_work = projects.iter().any(|known| self.has_work(known.number));
-        if !has_work {
+        if !has_work && migrate::kept_stores(&self.data).is_empty() {
             sent_marker::create(&self.data);
         }
+    }
+
+    /// Takes over the store that an earlier release had for a published folder, if there is one.
+    /// The caller must hold the `settings` lock.
+    fn continue_publication(&self, folder: &Folder) -> Result<()> {
+        let DeviceDeps {
+            login, maintenance, ..
+        } = &self.deps;
+        let Some(earlier) = migrate::EarlierPublication::find(folder, login, &self.data) else {
+            return Ok(());
+        };
+
+        // Eviction spares only the chunks of the mirrors that are in the list.
+        let _no_eviction = maintenance.lock.acquire();
+        let mut known = self.known();
+        let copied = earlier.take_over(maintenance, &self.log_deps, &mut known);
+        // A failed copy has still used up its number.
+        self.state.write().known = known;
+        copied
     }
 
     /// Replaces the list of projects. The caller must hold the `settings` lock.
@@ -865,6 +892,7 @@ impl Device {
 impl PublishMirrors for Device {
     fn open(&self, folder: &Folder) -> Result<Arc<RemoteSession>> {
         let guard = self.settings.lock();
+        self.continue_publication(folder)?;
         let mut known = self.known();
         let mirror = known.publication(
             &folder.local,

@@ -3,7 +3,7 @@
 //! Only the process that has the data directory open writes the list. Commands read it to find the
 //! project that a path in a mount belongs to.
 
-use crate::origin_file::read_json;
+use crate::state_file::read_json;
 use larder_client::{OwnProject, save_json};
 use larder_core::{ProjectNumber, Result, Role};
 use larder_store::log::Disk;
@@ -103,7 +103,7 @@ impl KnownProjects {
         self.with_id(project).or_else(by_name)
     }
 
-    fn with_id(&self, id: &str) -> Option<&KnownProject> {
+    pub(crate) fn with_id(&self, id: &str) -> Option<&KnownProject> {
         self.projects.iter().find(|known| known.id == id)
     }
 
@@ -117,7 +117,7 @@ impl KnownProjects {
     }
 
     /// Returns a number that no project has had.
-    fn allocate_number(&mut self) -> ProjectNumber {
+    pub(crate) fn allocate_number(&mut self) -> ProjectNumber {
         self.last_number += 1;
         ProjectNumber(self.last_number)
     }
@@ -125,6 +125,11 @@ impl KnownProjects {
     /// Adds a project that the server has not listed yet.
     pub(crate) fn add(&mut self, id: &str, name: &str) {
         let number = self.allocate_number();
+        self.add_numbered(number, id, name);
+    }
+
+    /// Like [`KnownProjects::add`], for a project whose number has been allocated.
+    pub(crate) fn add_numbered(&mut self, number: ProjectNumber, id: &str, name: &str) {
         self.push(KnownProject {
             number,
             id: id.to_owned(),
@@ -142,14 +147,38 @@ impl KnownProjects {
         name: &str,
         remote: &str,
     ) -> KnownProject {
-        for known in &self.publications {
-            if known.local == local && known.mirror.id == id && known.remote == remote {
-                return known.mirror.clone();
-            }
+        if let Some(mirror) = self.find_publication(local, id, remote) {
+            return mirror.clone();
         }
+        let number = self.allocate_number();
+        self.add_publication(number, local, id, name, remote)
+    }
 
+    /// Returns the mirror through which `local` is published at `remote` in the project `id`.
+    pub(crate) fn find_publication(
+        &self,
+        local: &Path,
+        id: &str,
+        remote: &str,
+    ) -> Option<&KnownProject> {
+        let mut publications = self.publications.iter();
+        let known = publications.find(|known| {
+            known.local == local && known.mirror.id == id && known.remote == remote
+        })?;
+        Some(&known.mirror)
+    }
+
+    /// Adds the mirror of a published folder, whose number has been allocated.
+    pub(crate) fn add_publication(
+        &mut self,
+        number: ProjectNumber,
+        local: &Path,
+        id: &str,
+        name: &str,
+        remote: &str,
+    ) -> KnownProject {
         let mirror = KnownProject {
-            number: self.allocate_number(),
+            number,
             id: id.to_owned(),
             name: name.to_owned(),
             state: ProjectState::Publishing,

@@ -10,6 +10,8 @@
 //!   server.
 //! - `credentials` stores the device's token, and `certificates` parses the certificates that the
 //!   user trusts. `client` adds the proxy settings.
+//! - `state_file` reads the small files that hold such state.
+//! - `migrate` converts what earlier releases stored, and `account_ids` records whose it is.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `conflicts` lists and resolves the conflicts of mounts and synced folders.
@@ -23,6 +25,7 @@
 //! - `commands` makes `copy`, `send` and `receive` obey the device.
 //! - `peer_server` serves chunks to peers on the same network.
 
+mod account_ids;
 pub mod blocked_programs;
 pub mod certificates;
 pub mod client;
@@ -40,6 +43,7 @@ pub mod known_projects;
 mod limit_sync;
 pub mod login;
 pub mod meter;
+pub mod migrate;
 pub mod moves;
 pub mod origin_file;
 pub mod paused_paths;
@@ -51,5 +55,6 @@ mod recent_login;
 pub mod reports;
 pub mod sent_marker;
 pub mod session;
+mod state_file;
 pub mod transfers;
 mod wanted_files;

@@ -1,8 +1,9 @@
 //! Registers this machine as a device with a server. No secrets are sent until the server has
 //! presented a certificate that the user trusts.
 
+use crate::account_ids;
 use crate::client::new_client;
-use crate::credentials::{RegisteredServer, account_hash, fetch_drive, with_code};
+use crate::credentials::{RegisteredServer, account_hash, fetch_device_id, fetch_drive, with_code};
 use crate::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
 use larder_client::{ApiClient, Credentials, NewCredentials, register_in_browser};
@@ -110,6 +111,8 @@ impl Login {
         // With another certificate, this may be another server. Only the account can tell.
         let renewable = existing.as_ref().filter(|server| server.ca == ca);
         let existing_token = renewable.map(|server| server.token.as_str());
+        // Ask now, because that token is about to be replaced.
+        let existing_id = renewable.and_then(|server| server.id_on_server().ok());
 
         let name = self.device.unwrap_or_else(machine_name);
         let registered = if self.in_browser {
@@ -117,8 +120,10 @@ impl Login {
             let show = |page: &str| prompts.show_page(page);
             let NewCredentials { user, token } =
                 register_in_browser(&connection, &name, existing_token, show)?;
+            // A browser login does not return the device's ID.
+            let connection = new_client(&url, &Credentials::Token(&token), ca.as_deref())?;
             RegisteredDevice {
-                id: find_device_id(&url, &token, ca.as_deref())?,
+                id: fetch_device_id(&connection)?,
                 name,
                 user,
                 token,
@@ -142,7 +147,7 @@ impl Login {
             )?
         };
 
-        let renewed = renewable.filter(|server| server.device_id == registered.id);
+        let renewed = renewable.filter(|_| existing_id.as_ref() == Some(&registered.id));
         let connection = new_client(&url, &Credentials::Token(&registered.token), ca.as_deref())?;
         let drive = match (fetch_drive(&connection), renewed) {
             // The old token no longer works, so the new one has to be saved in any case.
@@ -158,10 +163,10 @@ impl Login {
         let mut server = RegisteredServer {
             url: url.clone(),
             later_urls: Vec::new(),
-            account: account_hash(&drive),
+            account: account_ids::id_of(&account_hash(&drive), &url, &registered.user)?,
             user: registered.user,
             device: registered.name,
-            device_id: registered.id,
+            device_id: renewed.map_or(registered.id, |renewed| renewed.device_id.clone()),
             token: registered.token,
             ca,
             insecure_http: self.insecure_http,
@@ -248,18 +253,6 @@ pub fn remove_device(connection: &ApiClient) -> Result<()> {
     connection
         .json::<serde_json::Value>(http::Method::DELETE, "/api/devices/current", Vec::new())
         .map(drop)
-}
-
-/// Asks the server for the ID of the device with this token, which a browser login does not return.
-fn find_device_id(url: &str, token: &str, ca: Option<&str>) -> Result<String> {
-    #[derive(serde::Deserialize)]
-    struct Device {
-        id: String,
-    }
-
-    let connection = new_client(url, &Credentials::Token(token), ca)?;
-    let device: Device = connection.json(http::Method::GET, "/api/devices/current", Vec::new())?;
-    Ok(device.id)
 }
 
 fn machine_name() -> String {

@@ -2,12 +2,12 @@
 //! before the store is created.
 
 use crate::credentials::RegisteredServer;
+use crate::state_file::{not_migrated_error, read_json};
 use larder_client::save_json;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{ErrorKind, Result};
 use larder_store::log::Disk;
-use larder_system::data_directory::{ORIGIN_FILE, contains_drive};
-use larder_system::shell::shell_quote;
-use serde::de::DeserializeOwned;
+use larder_system::data_directory::{EARLIER_FOLDER, ORIGIN_FILE, contains_drive, is_device};
+use larder_system::directory_format::DEVICE;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,14 +31,15 @@ impl OriginFile {
     ///
     /// # Errors
     /// `NotADirectory` if `data` is a file, `Corrupt` if the file is not JSON, and `Unsupported` if
-    /// it has the fields of another version.
+    /// the directory is of a newer release, or has not been migrated yet.
     pub fn read(data: &Path) -> Result<Option<Self>> {
         let Some(fields) = read_json(data, ORIGIN_FILE)? else {
             return Ok(None);
         };
+        DEVICE.check(data)?;
         serde_json::from_value(fields)
             .map(Some)
-            .map_err(|_| unsupported_error(data))
+            .map_err(|_| not_migrated_error(data))
     }
 
     /// Saves this record in the data directory.
@@ -65,17 +66,21 @@ impl OriginFile {
     }
 }
 
-/// Checks that `data` neither is nor contains a device directory of another version, whose unsent
-/// changes a mount would overlook and a logout would delete.
+/// Checks that `data` neither is nor contains a device directory that this release cannot use yet,
+/// whose unsent changes a mount would overlook and a logout would delete.
 ///
 /// # Errors
-/// `Unsupported`, with advice on how to save those changes.
+/// `Unsupported` if there is such a directory.
 pub fn check_device_format(data: &Path) -> Result<()> {
-    // Development builds had a store for each project, and later set some of them aside.
-    if let Some(dir) = stores_in(&data.join("@earlier")).next() {
-        return Err(unsupported_error(&dir));
-    }
-    for dir in stores_in(data).chain([data.to_owned()]) {
+    // An interrupted migration may have moved the stores, but not yet written the origin file.
+    let stores = stores_in(data).chain(stores_in(&data.join(EARLIER_FOLDER)));
+    let unmigrated = if is_device(data) {
+        vec![data.to_owned()]
+    } else {
+        stores.collect()
+    };
+
+    for dir in unmigrated {
         if let Err(error) = OriginFile::read(&dir)
             && error.kind() == ErrorKind::Unsupported
         {
@@ -85,38 +90,9 @@ pub fn check_device_format(data: &Path) -> Result<()> {
     Ok(())
 }
 
-fn stores_in(parent: &Path) -> impl Iterator<Item = PathBuf> {
+fn stores_in(parent: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     entries
         .map(|entry| entry.path())
         .filter(|dir| contains_drive(dir))
-}
-
-fn unsupported_error(data: &Path) -> Error {
-    let data = data.display().to_string();
-    let message =
-        format!("{data} was written by another version of Larder, and may have unsent changes");
-    Error::unsupported(message).with_hint(format!(
-        "send them with that version, or save the files with `larder export {} FOLDER`; then move \
-         the directory elsewhere",
-        shell_quote(&data)
-    ))
-}
-
-/// Reads the file `name` in the folder `data`. Returns `None` if it does not exist.
-pub(crate) fn read_json<T: DeserializeOwned>(data: &Path, name: &str) -> Result<Option<T>> {
-    let path = data.join(name);
-    match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .map_err(|e| Error::corrupt(path.display().to_string()).with_source(e)),
-        Err(e) => match e.kind() {
-            std::io::ErrorKind::NotFound => Ok(None),
-            std::io::ErrorKind::NotADirectory => Err(Error::new(
-                ErrorKind::NotADirectory,
-                format!("{} is not a folder", data.display()),
-            )),
-            _ => Err(Error::io(path.display().to_string(), e)),
-        },
-    }
 }

@@ -1,6 +1,6 @@
 //! Stores the paths outside the mounts that the user has paused, so that a restart resumes nothing.
 
-use crate::origin_file::read_json;
+use crate::state_file::read_json;
 use larder_client::save_json;
 use larder_core::{Error, Result};
 use larder_store::log::Disk;

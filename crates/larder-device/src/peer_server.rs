@@ -6,7 +6,7 @@
 //! peer's connection slot. A client only gets the certificate if its TLS handshake asks for the
 //! listener's secret name, which is derived from the certificate's fingerprint.
 
-use crate::origin_file::read_json;
+use crate::state_file::read_json;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};

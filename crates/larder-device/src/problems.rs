@@ -8,6 +8,7 @@ use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
 use crate::folders;
 use crate::known_projects::{KnownProjects, ProjectState};
+use crate::migrate::{self, KeptStore};
 use crate::origin_file::check_device_format;
 use crate::project_url::device_directory;
 use crate::sent_marker;
@@ -20,6 +21,7 @@ use larder_system::shell::shell_quote;
 use larder_system::source;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
+use std::path::Path;
 use std::time::Duration;
 
 /// How long the server may be unreachable, or a change unsent, before that is a problem.
@@ -233,6 +235,7 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         ));
     }
     if only.is_none() {
+        problems.extend(of_earlier_release(device.data(), &device.deps.login));
         problems.extend(device.folders().list().iter().filter_map(of_folder));
         for (_, conflicts) in conflicts::only_in_folders(device) {
             add_conflict_problems(&conflicts, &mut problems);
@@ -265,14 +268,59 @@ pub fn of_folder(folder: &DeviceFolder) -> Option<DeviceProblem> {
 /// Returns the problems of the folders of a device whose process is not running. `server` is the
 /// URL that identifies its login.
 pub fn of_stopped_folders(server: &str) -> Vec<DeviceProblem> {
-    let login = RegisteredServer::load(server).ok();
-    let Some(data) = login.as_ref().and_then(device_directory) else {
+    let Ok(login) = RegisteredServer::load(server) else {
+        return Vec::new();
+    };
+    let Some(data) = device_directory(&login) else {
         return Vec::new();
     };
     folders::without_process(&data)
         .iter()
         .filter_map(of_folder)
+        .chain(of_earlier_release(&data, &login))
         .collect()
+}
+
+/// Returns the problems with what an earlier release has stored for the device in `data`.
+fn of_earlier_release(data: &Path, login: &RegisteredServer) -> Vec<DeviceProblem> {
+    let mut problems = Vec::new();
+    for KeptStore { dir, reason } in migrate::kept_stores(data) {
+        let dir = dir.display().to_string();
+        let problem = DeviceProblem::new(
+            DeviceProblemCode::ProjectUnavailable,
+            format!("the cache in {dir} was not upgraded, and may have unsent changes: {reason}"),
+            format!(
+                "Send the changes with `larder push --wait --data {0}`. If that fails, save the \
+                 files with `larder export {0} FOLDER`, and move that cache elsewhere.",
+                shell_quote(&dir)
+            ),
+        );
+        problems.push(problem.about(&dir));
+    }
+
+    if let Some(state_root) = folders::pair::default_state_root() {
+        let kept = migrate::synced::kept(&state_root, &login.url);
+        problems.extend(kept.iter().filter_map(of_folder));
+    }
+
+    for waiting in migrate::waiting_publications(Some(data)) {
+        if RegisteredServer::first_url(&waiting.server) != login.url {
+            continue;
+        }
+        let local = waiting.local.display().to_string();
+        let problem = DeviceProblem::new(
+            DeviceProblemCode::FolderFailed,
+            format!("{local} has not been published since the upgrade, so its files do not open"),
+            format!(
+                "Run `larder publish {} PROJECT/FOLDER` with the same destination as before. If \
+                 you no longer publish the folder, move {} elsewhere.",
+                shell_quote(&local),
+                waiting.dir.display()
+            ),
+        );
+        problems.push(problem.about(&local));
+    }
+    problems
 }
 
 /// Returns the problem of a drive that is not mounted, unless all its changes are known to have
@@ -281,6 +329,7 @@ pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
     let login = RegisteredServer::load(server).ok()?;
     let data = device_directory(&login)?;
     let was_never_mounted = check_device_format(&data).is_ok()
+        && migrate::unmerged_stores(&data).is_empty()
         && KnownProjects::read(&data).is_ok_and(|known| known.projects.is_empty());
     if was_never_mounted || sent_marker::exists(&data) {
         return None;

@@ -229,8 +229,8 @@ pub fn device_directory(login: &RegisteredServer) -> Option<PathBuf> {
     let parent = paths::devices_data()?;
     let name = directory_name(&login.url);
 
-    // Development builds left the account out of the name. Choose such a directory, so that it is
-    // reported instead of overlooked.
+    // Releases before 0.1.0 left the account out of the name. If such a directory has not been
+    // migrated yet, choose it, so that it is reported instead of overlooked.
     let without_account = parent.join(&name);
     if check_device_format(&without_account).is_err() {
         return Some(without_account);
@@ -241,7 +241,8 @@ pub fn device_directory(login: &RegisteredServer) -> Option<PathBuf> {
         return Some(preferred);
     }
 
-    // The account may have left unsent changes behind when it logged out at another address.
+    // The account may have left unsent changes behind when it logged out at another address. This
+    // also finds a migrated directory, which keeps its name.
     let entries = std::fs::read_dir(&parent).into_iter().flatten().flatten();
     let dirs = entries.map(|entry| entry.path());
     let earlier = dirs.filter(|data| is_device_of(data, login)).min();

@@ -52,6 +52,8 @@ pub(crate) struct DeviceDeps {
     pub mirrors: Siblings,
     /// Notified when transfers or problems may have changed.
     pub activity: watch::Sender<()>,
+    /// Migrates the trash of a mirror before the mirror follows its server.
+    pub migrate_trash: fn(drive: &Drive, local: &dyn Catalog, device: &dyn Catalog) -> Result<()>,
 }
 
 /// Settings for opening a mirror.
@@ -121,6 +123,7 @@ impl RemoteSession {
 
         let device_follower = device.follower.clone();
         let mirrors = &device.mirrors;
+        let migrate_trash = device.migrate_trash;
         let limiter = device.limiter.clone();
         let meter = BandwidthMeter {
             limiter: limiter.clone(),
@@ -198,6 +201,11 @@ impl RemoteSession {
             actor::server(),
             recovery_folder,
         );
+
+        // An entry that is not recorded still becomes a deleted file on the server.
+        if let Err(error) = migrate_trash(&drive, &*local_catalog, own_drive.catalog()) {
+            tracing::warn!(%error, "cannot keep an earlier trash in the desktop's trash");
+        }
 
         // `larder push` has to send these files even if the project is never mounted again. Queue
         // them first, so that they are held too if the device has logged in again.

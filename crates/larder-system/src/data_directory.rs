@@ -5,8 +5,8 @@
 
 use crate::actor::user_name;
 use crate::directory_format::FORMAT_FILE;
-pub use crate::paths::contains_drive;
 use crate::paths::{DRIVE_ENTRIES, SERVICE_DATA};
+pub use crate::paths::{EARLIER_FOLDER, contains_drive};
 use larder_core::{Error, Result};
 use larder_store::log::Disk;
 use std::fs::Permissions;
@@ -17,18 +17,14 @@ use std::path::Path;
 pub const ORIGIN_FILE: &str = "origin.json";
 /// Name of the file that keeps a restored server closed to its clients.
 pub const RESTORED_FILE: &str = "restored.json";
-/// Name of the folder in a device's data directory in which the stores of earlier releases wait to
-/// be merged.
-pub const EARLIER_FOLDER: &str = "@earlier";
 
 /// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
 /// of a new file system, Larder's own small files, and the lock file of the process that is
 /// creating the drive.
-const IGNORED_ENTRIES: [&str; 6] = [
+const IGNORED_ENTRIES: [&str; 5] = [
     "lost+found",
     ORIGIN_FILE,
     RESTORED_FILE,
-    EARLIER_FOLDER,
     FORMAT_FILE,
     "lock",
 ];

@@ -143,13 +143,22 @@ pub const SUPERBLOCK_FILE: &str = "superblock";
 /// Entries whose presence indicates that a data directory contains a drive.
 pub const DRIVE_ENTRIES: [&str; 2] = [SUPERBLOCK_FILE, "segments"];
 
-/// Returns true if `data` contains a drive, even if its superblock is missing.
+/// The folder in a device's data directory in which the stores of earlier releases wait to be
+/// merged.
+pub const EARLIER_FOLDER: &str = "@earlier";
+
+/// Returns true if `data` contains a drive, even if its superblock is missing, or if the drive is
+/// still in the stores of an earlier release.
 pub fn contains_drive(data: &Path) -> bool {
+    contains_store(data) || data.join(EARLIER_FOLDER).exists()
+}
+
+/// Returns true if `data` itself is the directory of a store.
+pub fn contains_store(data: &Path) -> bool {
     DRIVE_ENTRIES.iter().any(|name| data.join(name).exists())
 }
 
-/// Returns the parent of all mounts' data directories, which are grouped into one subdirectory per
-/// server.
+/// Returns the parent of the devices' data directories.
 pub fn devices_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-devices"))
 }

@@ -8,11 +8,8 @@ use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv, binary};
 use crate::support::world::{World, run_folders, snapshot_tree};
-use larder_device::credentials::directory_name;
 use larder_device::known_projects::KnownProjects;
-use larder_system::data_directory::create_private;
 use larder_testkit::Random;
-use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -112,19 +109,19 @@ impl Laptop {
         assert!(saved.is_ok_and(|saved| saved == b"secret"), "{export}");
     }
 
-    /// Checks that a command rejects `path` as another version's, and changes no file.
+    /// Checks that a command rejects `dir` as a newer version's, and changes no file.
     #[track_caller]
-    fn assert_rejects(&self, path: &Path, command: impl FnOnce() -> ProcessOutput) {
+    fn assert_rejects(&self, dir: &Path, command: impl FnOnce() -> ProcessOutput) {
         let snapshot = || snapshot_tree(&self.env.path("home"), |_| String::new());
         let before = snapshot();
         let output = command();
 
-        let message = format!("{} was written by another version", path.display());
+        let message = format!("{} was written by a newer version", dir.display());
         assert!(
             output.code() > 0 && output.stderr.contains(&message),
             "{output}"
         );
-        assert!(output.stderr.contains("elsewhere"), "{output}");
+        assert!(output.stderr.contains("install that version"), "{output}");
         assert_eq!(snapshot(), before);
     }
 
@@ -148,10 +145,6 @@ fn add_user(server: &TestEnv, name: &str) {
 fn entries(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("the folder is listed");
     entries.flatten().map(|entry| entry.path()).collect()
-}
-
-fn read_json(file: &Path) -> Value {
-    serde_json::from_slice(&fs::read(file).expect("the file is read")).expect("it is JSON")
 }
 
 /// Writes a PNG that names `file` as its original, in the compressed form that KDE uses.
@@ -486,64 +479,39 @@ fn a_login_at_another_address_says_that_the_device_has_moved() {
 }
 
 #[test]
-fn a_cache_of_another_version_stays_untouched_and_can_be_exported() {
+fn a_cache_of_a_newer_version_stays_untouched() {
     let Some(world) = World::new() else { return };
     let laptop = Laptop::of_anna(&world);
     laptop.write_offline(&world);
     world.reconnect();
     let cache = laptop.caches().remove(0);
-    let aside = laptop.env.path("aside");
-    fs::rename(&cache, &aside).expect("the cache is moved");
+    let format = fs::read(cache.join("format")).expect("the cache has a version");
+    fs::write(cache.join("format"), "1000").expect("it is written");
 
-    let without_account = cache.with_file_name(directory_name(&laptop.url));
-    let current = read_json(&aside.join("origin.json"));
-    let mut newer = current.clone();
-    newer["format"] = json!(2);
-    let one_project = json!({ "server": laptop.url, "project": "home" });
-    for (dir, origin) in [
-        (without_account.clone(), json!({ "server": laptop.url })),
-        (cache.clone(), newer),
-        (cache.join("@earlier/home"), current),
-        (without_account.join("home"), one_project),
-    ] {
-        create_private(&dir).expect("the directory is created");
-        fs::rename(&aside, &dir).expect("the cache is moved");
-        fs::write(dir.join("origin.json"), origin.to_string()).expect("it is written");
+    laptop.assert_rejects(&cache, || laptop.run(&["mount", &laptop.url, "mount"]));
+    laptop.assert_rejects(&cache, || laptop.log_out());
+    let status = laptop.run(&["status"]);
+    assert!(
+        status.stdout.contains("may have unsent changes"),
+        "{status}"
+    );
 
-        laptop.assert_rejects(&dir, || laptop.run(&["mount", &laptop.url, "mount"]));
-        laptop.assert_rejects(&dir, || laptop.log_out());
-        let status = laptop.run(&["status"]);
-        assert!(
-            status.stdout.contains("may have unsent changes"),
-            "{status}"
-        );
-        fs::rename(&dir, &aside).expect("the cache is moved");
-    }
-
-    let export = laptop.run(&["export", "aside", "saved"]);
-    let saved = fs::read(laptop.env.path("saved/home/diary"));
-    assert!(saved.is_ok_and(|saved| saved == b"secret"), "{export}");
-    laptop.assert_inherits_nothing();
+    fs::write(cache.join("format"), format).expect("it is written");
+    laptop.while_mounted(|home| {
+        assert_eq!(fs::read(home.join("diary")).expect("it is read"), b"secret");
+    });
 }
 
 #[test]
-fn a_login_of_another_version_is_reported_and_stays_untouched() {
+fn the_logins_of_a_newer_version_are_reported_and_stay_untouched() {
     let Some(world) = World::new() else { return };
     let laptop = Laptop::of_anna(&world);
-    let file = entries(&laptop.env.path("home/.config/larder/servers"))[0].with_extension("json");
-    let mut login = read_json(&file);
-    login
-        .as_object_mut()
-        .expect("it is an object")
-        .remove("account");
-    fs::write(&file, login.to_string()).expect("it is written");
+    let logins = laptop.env.path("home/.config/larder/servers");
+    fs::write(logins.join("format"), "1000").expect("it is written");
 
-    laptop.assert_rejects(&file, || laptop.run(&["mount", &laptop.url, "mount"]));
-    laptop.assert_rejects(&file, || laptop.log_in("anna"));
-    laptop.assert_rejects(&file, || laptop.log_out());
+    laptop.assert_rejects(&logins, || laptop.run(&["mount", &laptop.url, "mount"]));
+    laptop.assert_rejects(&logins, || laptop.log_in("anna"));
+    laptop.assert_rejects(&logins, || laptop.log_out());
     let status = laptop.run(&["status"]);
-    assert!(status.stdout.contains("another version"), "{status}");
-
-    fs::rename(&file, laptop.env.path("aside")).expect("the login is moved");
-    laptop.log_in("anna").ok();
+    assert!(status.stdout.contains("newer version"), "{status}");
 }

@@ -232,3 +232,77 @@ fn scheduled_sync_covers_only_the_enabled_folders() {
     device.run(&["folders", "start"], 60).ok();
     assert_eq!(device.json(&["folders"], 60)[0]["state"], "failed");
 }
+
+#[test]
+fn an_old_approval_runs_only_the_schedule_that_it_covered() {
+    let env = TestEnv::new();
+    let server = env.start();
+    env.run(&["project", "add", "office"], 60).ok();
+    let device = TestEnv::new();
+    device.log_in(server.address());
+
+    let states = || -> Vec<Value> {
+        let folders = device.json(&["folders"], 60);
+        let folders = folders.as_array().expect("there is a list");
+        folders
+            .iter()
+            .map(|folder| folder["state"].clone())
+            .collect()
+    };
+
+    // Create two schedules, and drop their approvals.
+    let local = |name: &str| device.path(name).display().to_string();
+    let mut ids = Vec::new();
+    for name in ["approved", "changed"] {
+        std::fs::create_dir(local(name)).expect("the folder is created");
+        let remote = format!("office/{name}");
+        let command = [
+            "admin",
+            "schedule",
+            "add",
+            &local(name),
+            &remote,
+            "--every",
+            "change",
+        ];
+        ids.push(device.json(&command, 60)["schedule_id"].clone());
+    }
+    assert!(eventually(|| states() == ["up_to_date"; 2]));
+    device.run(&["stop"], 60).ok();
+    std::fs::remove_file(device.data_dir().join("folders.json")).expect("the file is removed");
+
+    let mut approvals = Vec::new();
+    for (name, id, sync_deletions) in [
+        ("approved", &ids[0], true),
+        ("changed", &ids[1], false),
+        ("removed", &json!("0123456789abcdef"), true),
+    ] {
+        std::fs::create_dir_all(local(name)).expect("the folder is created");
+        std::fs::write(device.path(name).join("letter"), "dear").expect("the file is written");
+        approvals.push(json!({
+            "server": format!("http://{}", server.address()),
+            "schedule": id,
+            "folders": {
+                "local_path": local(name),
+                "remote_path": format!("office/{name}"),
+                "sync_deletions": sync_deletions,
+            },
+        }));
+    }
+    let file = device.path("home/.config/larder/schedules.json");
+    std::fs::write(file, json!(approvals).to_string()).expect("the file is written");
+
+    device.run(&["folders", "start"], 60).ok();
+    assert!(
+        eventually(|| states() == ["up_to_date", "unapproved"]),
+        "{:?}",
+        states()
+    );
+    let is_sent =
+        |name| content(&mut server.client(), &format!("/dav/office/{name}/letter")).is_some();
+    assert_eq!(
+        ["approved", "changed", "removed"].map(is_sent),
+        [true, false, false]
+    );
+    device.run(&["stop"], 60).ok();
+}

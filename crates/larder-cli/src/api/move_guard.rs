@@ -1,7 +1,6 @@
 //! Decides which local paths `larder copy --move` must leave alone, because deleting them would
 //! damage a drive or delete files on a server.
 
-use crate::sync_state::old_publications;
 use crate::target;
 use larder_core::{Error, Result};
 use larder_daemon::drive::mount_table;
@@ -37,10 +36,10 @@ impl MoveGuard {
                 }
             }
         }
-        for (data, dir) in old_publications(None) {
-            let data = data.display();
+        for waiting in larder_device::migrate::waiting_publications(None) {
+            let data = waiting.dir.display();
             in_use.push((
-                dir,
+                waiting.local,
                 format!("a published folder (if you no longer publish it, move {data} elsewhere)"),
             ));
         }

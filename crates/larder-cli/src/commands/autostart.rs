@@ -5,7 +5,7 @@
 use crate::context::CliContext;
 use crate::systemd::{Unit, has_user_manager};
 use crate::{device_process, escape};
-use larder_core::{ChunkId, Error, Result, hex};
+use larder_core::{Error, Result, hex};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::drive::mount_table;
 use larder_device::credentials::RegisteredServer;
@@ -24,8 +24,6 @@ pub const DEFAULT_FOLDER: &str = "Larder";
 const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
 /// Location of the environment files, relative to the home directory. See systemd/larder@.service.
 const SETTINGS_DIR: &str = ".config/larder/mounts";
-/// Like [`SETTINGS_DIR`], for systemd/larder-device@.service.
-const DEVICE_SETTINGS_DIR: &str = ".config/larder/devices";
 /// The extension of a file in [`SETTINGS_DIR`] whose mount systemd does not manage.
 const MANUAL_EXTENSION: &str = "manual";
 /// Where `systemctl --user enable` links the units, relative to the home directory. A status bar
@@ -146,11 +144,7 @@ pub fn disable_folders(data: &Path) {
 
 /// Returns the unit for the data directory `data`, and its environment file.
 fn device_unit(data: &Path) -> Option<(String, PathBuf)> {
-    let hash = ChunkId::from_body(data.as_os_str().as_encoded_bytes()).prefix();
-    let file = paths::home()?
-        .join(DEVICE_SETTINGS_DIR)
-        .join(format!("{hash:016x}.env"));
-    Some((format!("larder-device@{hash:016x}"), file))
+    Some(larder_device::folders::device_unit(&paths::home()?, data))
 }
 
 /// Records the server URL in a mount's environment file, preserving other settings.

@@ -77,7 +77,7 @@ impl FoldersArgs {
             FoldersCommand::List => list(context, &login()?)?,
             FoldersCommand::Approve { id, path } => {
                 let login = login()?;
-                let schedules = login.connection()?.schedules_of(&login.device_id)?;
+                let schedules = login.connection()?.schedules_of(&login.id_on_server()?)?;
                 let schedule = schedules.iter().find(|schedule| schedule.schedule_id == id);
                 let schedule = schedule.ok_or_else(|| unknown_error(&id))?;
                 let folder = scheduled_folder(context, &login, schedule)?;
@@ -373,7 +373,7 @@ fn remove(context: &CliContext, login: &RegisteredServer, name: &Path) -> Result
     let server = login.connection()?;
     let mut ids: Vec<&str> = removed.iter().filter_map(Folder::schedule_id).collect();
     if removed.is_empty() {
-        let schedules = server.schedules_of(&login.device_id)?;
+        let schedules = server.schedules_of(&login.id_on_server()?)?;
         if !schedules
             .iter()
             .any(|schedule| schedule.schedule_id == text)

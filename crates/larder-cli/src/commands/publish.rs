@@ -3,14 +3,12 @@
 
 use super::folders;
 use crate::context::CliContext;
-use crate::sync_state::old_publications;
 use crate::target;
 use clap::{Args, ValueEnum};
-use larder_core::{Error, KeepHosted, Result, Role};
+use larder_core::{KeepHosted, Result, Role};
 use larder_device::folders::{FolderMode, PublishOptions, read_only_error};
-use larder_system::shell::shell_quote;
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Make a local folder available in a project without uploading it
@@ -64,8 +62,8 @@ impl PublishArgs {
     ///
     /// # Errors
     /// `Invalid` if the folder is inside a Larder mount or the server is ambiguous; `Denied` if
-    /// this machine is not logged in or the user has read-only access; `Unsupported` if an earlier
-    /// version has published the folder; errors from the device and the server.
+    /// this machine is not logged in or the user has read-only access; errors from the device and
+    /// the server.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let login = target::server(self.server.as_deref())?;
         let mode = FolderMode::Publish(PublishOptions {
@@ -74,7 +72,6 @@ impl PublishArgs {
         });
         let remote = folders::destination(context, &login, &self.to)?;
         let folder = folders::resolve(context, &login, &self.dir, &remote, mode)?;
-        check_no_old_state(context, &folder.local)?;
 
         let projects = login.connection()?.own_projects(None)?;
         if projects
@@ -95,24 +92,4 @@ impl PublishArgs {
         );
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// Fails if `dir` still has a data directory of its own, whose unsent changes would collide with
-/// those of the device.
-fn check_no_old_state(context: &CliContext, dir: &Path) -> Result<()> {
-    let mut old = old_publications(context.options.data.as_deref()).into_iter();
-    let Some((data, _)) = old.find(|(_, published)| published == dir) else {
-        return Ok(());
-    };
-
-    let message = format!(
-        "an earlier version of Larder has published {}",
-        dir.display()
-    );
-    Err(Error::unsupported(message).with_hint(format!(
-        "stop its `larder publish`, run `larder push --wait --data {}`, and move that directory \
-         elsewhere; files that have changed since then keep their old entries until you delete \
-         those in the project, and only the current rules and .larderignore keep files private",
-        shell_quote(&data.to_string_lossy())
-    )))
 }

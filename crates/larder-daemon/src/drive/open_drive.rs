@@ -23,7 +23,7 @@ use larder_backends::postgres::PrimaryLease;
 use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_device::device::{Device, DeviceSettings};
-use larder_device::origin_file::{OriginFile, check_device_format};
+use larder_device::origin_file::OriginFile;
 use larder_drive::actor::OwnerAccount;
 use larder_drive::maintenance::{DamagedFile, GcReport, Maintenance, SpaceReport, TaskProgress};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Thinning, is_purged};
@@ -94,6 +94,7 @@ impl OpenDrive {
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
         prepare_directory(data)?;
+        larder_device::migrate::device_directory(data)?;
         RestoreHold::remove_unused(data)?;
         if primary_lease(settings).is_none() {
             instance_lock::check_standalone(data)?;
@@ -110,7 +111,6 @@ impl OpenDrive {
 
         let mut mirror = None;
         if let Some(origin) = OriginFile::read(data)? {
-            check_device_format(data)?;
             mirror = Some((origin, cache_limit_bytes(&settings)?));
         }
         let mut log_settings = match &mirror {
@@ -119,6 +119,12 @@ impl OpenDrive {
         };
         let max_cache_bytes = u64::from(crate::memory::cache_mib()) << 20;
         log_settings.index_cache_bytes = log_settings.index_cache_bytes.min(max_cache_bytes);
+
+        if let Some((origin, _)) = &mirror {
+            let deps = log_deps(&settings)?;
+            let merge = || larder_device::migrate::merge_stores(data, origin, log_settings, &deps);
+            crate::startup::with_progress("Upgrading the cache", merge)?;
+        }
 
         // A standby never gets here, because it opens the drive only after it has taken over.
         let is_primary = mirror.is_none() && !is_view(&settings);
@@ -200,6 +206,7 @@ impl OpenDrive {
                     fetching: settings.fetching,
                     conflicts: settings.conflicts,
                     fetch_pinned: settings.fetch_pinned,
+                    log_deps: log_deps(&settings)?,
                 };
                 Some(Arc::new(Device::open(
                     origin,

@@ -1,7 +1,7 @@
 //! The stored list of a device's folders. Only the process that has the data directory open
 //! changes it.
 
-use crate::origin_file::read_json;
+use crate::state_file::read_json;
 use larder_client::save_json;
 use larder_core::{Error, KeepHosted, Result};
 use larder_rest_proto::{Resolution, ScheduleEntry, ScheduleType};
@@ -87,12 +87,14 @@ pub struct Approval {
     /// The schedule's ID.
     pub id: String,
     /// The device that the schedule belongs to, which a new login may replace.
-    pub(super) device_id: Option<String>,
-    local_path: Option<String>,
-    remote_path: Option<String>,
-    sync_deletions: bool,
-    resolve_conflicts: Option<Resolution>,
-    is_watched: bool,
+    pub(crate) device_id: Option<String>,
+    pub(crate) local_path: Option<String>,
+    pub(crate) remote_path: Option<String>,
+    pub(crate) sync_deletions: bool,
+    pub(crate) resolve_conflicts: Option<Resolution>,
+    /// Whether every change triggers a run. A migrated approval covers neither this nor the device,
+    /// and names its project instead of binding it, until the device has seen the schedule.
+    pub(crate) is_watched: Option<bool>,
 }
 
 impl From<&ScheduleEntry> for Approval {
@@ -104,7 +106,7 @@ impl From<&ScheduleEntry> for Approval {
             remote_path: schedule.remote_path.clone(),
             sync_deletions: schedule.sync_deletions,
             resolve_conflicts: schedule.resolve_conflicts,
-            is_watched: schedule.schedule_type == ScheduleType::OnChange,
+            is_watched: Some(schedule.schedule_type == ScheduleType::OnChange),
         }
     }
 }
@@ -126,19 +128,34 @@ impl Folder {
     }
 
     /// Returns true if the user has approved exactly `schedule` for this folder.
-    pub(super) fn approves(&self, schedule: &ScheduleEntry) -> bool {
-        self.schedule == Some(schedule.into())
+    pub(crate) fn approves(&self, schedule: &ScheduleEntry) -> bool {
+        let Some(approval) = &self.schedule else {
+            return false;
+        };
+        let mut wanted = Approval::from(schedule);
+        if self.has_partial_approval() {
+            wanted.is_watched = None;
+            wanted.device_id.clone_from(&approval.device_id);
+        }
+        *approval == wanted
+    }
+
+    /// Returns true if the folder has a migrated approval, whose schedule the device has yet to see.
+    pub(super) fn has_partial_approval(&self) -> bool {
+        self.schedule
+            .as_ref()
+            .is_some_and(|approval| approval.is_watched.is_none())
     }
 
     /// Returns true if every change triggers a run.
-    pub(super) fn is_watched(&self) -> bool {
+    pub(crate) fn is_watched(&self) -> bool {
         self.schedule
             .as_ref()
-            .is_none_or(|approval| approval.is_watched)
+            .is_none_or(|approval| approval.is_watched == Some(true))
     }
 
     /// Returns true if the two folders cannot run at the same time.
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
         // A folder can be published in several places, but has only one sync marker.
         let is_same_place = self.project == other.project && self.remote == other.remote;
         self.local == other.local
@@ -171,7 +188,7 @@ impl From<&Error> for Failure {
 /// An entry of the list. It has no times, so that an ordinary run does not rewrite the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub folder: Folder,
     pub state: EntryState,
     pub has_run: bool,
@@ -182,7 +199,7 @@ pub(super) struct Entry {
 /// Whether a stored folder runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum EntryState {
+pub(crate) enum EntryState {
     Enabled,
     /// The user has disabled the folder's schedule.
     Disabled,
@@ -198,12 +215,12 @@ pub fn stored(data: &Path) -> Result<Vec<Folder>> {
     Ok(read(data)?.into_iter().map(|entry| entry.folder).collect())
 }
 
-pub(super) fn read(data: &Path) -> Result<Vec<Entry>> {
+pub(crate) fn read(data: &Path) -> Result<Vec<Entry>> {
     let hint = "move that file elsewhere, run `larder stop`, and add the folders again";
     let entries = read_json(data, FOLDERS_FILE).map_err(|error| error.with_hint(hint))?;
     Ok(entries.unwrap_or_default())
 }
 
-pub(super) fn save(data: &Path, entries: &[Entry]) -> Result<()> {
+pub(crate) fn save(data: &Path, entries: &[Entry]) -> Result<()> {
     save_json(&Disk::new(data.to_owned(), None), FOLDERS_FILE, &entries)
 }

@@ -6,8 +6,9 @@
 //!   journal.
 //! - `published` publishes a folder.
 //! - `schedules` follows the server's schedules, and reports their runs.
+//! - `unit` names the systemd unit that starts the folders.
 
-mod list;
+pub(crate) mod list;
 pub mod pair;
 mod published;
 mod runner;
@@ -17,6 +18,7 @@ mod status;
 mod synced;
 #[cfg(test)]
 mod tests;
+mod unit;
 mod watch;
 
 pub use list::{
@@ -30,6 +32,7 @@ pub use schedules::fetch_unapproved;
 pub use service::Folders;
 pub use status::without_process;
 pub use synced::{RunKind, RunOptions, plan_steps};
+pub use unit::device_unit;
 
 use larder_core::Result;
 use std::sync::Arc;

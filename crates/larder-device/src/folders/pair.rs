@@ -8,15 +8,19 @@ use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_store::log::Disk;
 use larder_sync::SharedIds;
 use larder_sync::folder::{PairLocation, is_syncing};
-use larder_system::time;
+use larder_system::directory_format::SYNC_STATE;
+use larder_system::{paths, time};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+/// The directory that holds the state of all synced folders. This name is excluded from syncing, in
+/// case the directory is inside a synced folder.
+pub const STATE_DIR: &str = ".larder-sync";
 /// The file that records a pair's two folders.
-const PAIR_FILE: &str = "pair.json";
+pub(crate) const PAIR_FILE: &str = "pair.json";
 
 /// A local folder and the remote folder that it is synced with.
 pub struct SyncPair {
@@ -24,23 +28,24 @@ pub struct SyncPair {
     pub data: PathBuf,
     /// The local folder.
     pub local: PathBuf,
-    remote: String,
+    /// See [`PairRecord::remote`].
+    pub(crate) remote: String,
 }
 
 /// The saved record of a pair.
 #[derive(PartialEq, Serialize, Deserialize)]
-struct PairRecord {
+pub(crate) struct PairRecord {
     /// The local folder, in which bytes that are not UTF-8 are written as `%XX`.
     local: String,
     /// The ID of the login, followed by the first path of the remote folder.
-    remote: String,
+    pub remote: String,
     /// The ID of the device that last synced the pair.
     #[serde(default)]
-    device_id: String,
+    pub device_id: String,
 }
 
 impl PairRecord {
-    fn read(data: &Path) -> Option<Self> {
+    pub fn read(data: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(data.join(PAIR_FILE)).ok()?).ok()
     }
 }
@@ -49,14 +54,16 @@ impl SyncPair {
     /// Returns the pair formed by `local` and the folder `path` of the login with the ID `login`.
     pub fn new(state_root: &Path, login: &str, path: &str, local: &Path) -> Self {
         let remote = format!("{login}/{path}");
-        // The state directory is named after a hash of both folders.
-        let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&b'\0');
-        let data = state_root.join(format!("{:016x}", ChunkId::from_body(&key).prefix()));
         Self {
-            data,
+            data: state_directory(state_root, &remote, local),
             local: local.to_owned(),
             remote,
         }
+    }
+
+    /// Returns the state directory that [`SyncPair::new`] gives this pair.
+    pub(crate) fn usual_directory(&self, state_root: &Path) -> PathBuf {
+        state_directory(state_root, &self.remote, &self.local)
     }
 
     /// Like [`SyncPair::new`], but also finds a pair whose remote folder had another path at first.
@@ -148,9 +155,10 @@ impl SyncPair {
         save_json(&Disk::new(self.data.clone(), None), PAIR_FILE, &record)
     }
 
-    /// Returns all pairs in `state_root`.
+    /// Returns all pairs in `state_root`, or none if a newer version has written them.
     pub fn all(state_root: &Path) -> Vec<Self> {
-        let Ok(entries) = std::fs::read_dir(state_root) else {
+        let (Ok(_), Ok(entries)) = (SYNC_STATE.check(state_root), std::fs::read_dir(state_root))
+        else {
             return Vec::new();
         };
         let read = |data: PathBuf| {
@@ -180,6 +188,18 @@ impl SyncPair {
     }
 }
 
+/// Returns the directory that holds the state of this user's synced folders, unless a command
+/// chooses another.
+pub fn default_state_root() -> Option<PathBuf> {
+    Some(paths::user_data()?.join(STATE_DIR))
+}
+
+/// Returns a pair's state directory, which is named after a hash of both folders.
+fn state_directory(state_root: &Path, remote: &str, local: &Path) -> PathBuf {
+    let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&b'\0');
+    state_root.join(format!("{:016x}", ChunkId::from_body(&key).prefix()))
+}
+
 /// Returns the name of the trash subfolder for files removed at time `at`.
 pub fn trash_folder_name(at: Timestamp) -> String {
     time::to_local(&time::rfc3339(at)).replace(':', "")
@@ -188,8 +208,13 @@ pub fn trash_folder_name(at: Timestamp) -> String {
 /// Returns the pool of IDs for new nodes in `project` for the login with the ID `login`. All of its
 /// synced folders and uploads share the pool.
 pub fn shared_ids(state_root: &Path, login: &str, project: &str) -> SharedIds {
+    SharedIds::new(ids_directory(state_root, login, project))
+}
+
+/// Returns the directory of [`shared_ids`].
+pub(crate) fn ids_directory(state_root: &Path, login: &str, project: &str) -> PathBuf {
     let name = ChunkId::from_body(format!("{login}\0{project}").as_bytes()).prefix();
-    SharedIds::new(state_root.join(format!("ids-{name:016x}")))
+    state_root.join(format!("ids-{name:016x}"))
 }
 
 #[cfg(test)]

@@ -63,6 +63,9 @@ pub(crate) struct FolderEnv {
     pub cache: Arc<dyn ChunkStore>,
     pub mirrors: Weak<dyn PublishMirrors>,
     pub machine: MachineSettings,
+    /// Finishes the migration of a synced folder's journal before each run.
+    pub migrate_journal:
+        fn(state_root: &Path, url: &str, local: &Path, start_over: bool) -> Result<()>,
 }
 
 impl FolderEnv {

@@ -9,10 +9,11 @@ use super::service::Folders;
 use super::status;
 use super::synced::RunOptions;
 use crate::credentials::RegisteredServer;
-use larder_core::{Error, ErrorKind, Result};
+use larder_client::Unlimited;
+use larder_core::{Error, ErrorKind, Result, existing};
 use larder_drive::Clock;
 use larder_policy::Retry;
-use larder_rest_proto::{DeviceFolder, DueRun, NewRunReport, NextRun, ScheduleEntry, time};
+use larder_rest_proto::{DeviceFolder, DueRun, HOME, NewRunReport, NextRun, ScheduleEntry, time};
 use larder_system::random;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const MAX_CLAIMS: usize = 16;
 
 /// Asks the server for the enabled schedules of this device that none of `folders` approves.
 pub fn fetch_unapproved(login: &RegisteredServer, folders: &[Folder]) -> Result<Vec<DeviceFolder>> {
-    let schedules = login.connection()?.schedules_of(&login.device_id)?;
+    let schedules = login.connection()?.schedules_of(&login.id_on_server()?)?;
     Ok(unapproved(&schedules, folders))
 }
 
@@ -44,6 +45,23 @@ pub(super) fn unapproved(schedules: &[ScheduleEntry], folders: &[Folder]) -> Vec
         .filter(needs_approval)
         .map(status::unapproved)
         .collect()
+}
+
+/// Returns the IDs of the projects that the partial approvals of `folders` name, by name.
+fn project_ids(login: &RegisteredServer, folders: &[Folder]) -> Result<BTreeMap<String, String>> {
+    let mut ids = BTreeMap::new();
+    for folder in folders
+        .iter()
+        .filter(|folder| folder.has_partial_approval())
+    {
+        let name = &folder.project_name;
+        let id = match name.as_str() {
+            HOME => Some(HOME.to_owned()),
+            _ => existing(login.origin(name, Arc::new(Unlimited))?.project_id())?,
+        };
+        ids.extend(id.map(|id| (name.clone(), id)));
+    }
+    Ok(ids)
 }
 
 /// Starts a thread that ends when `folders` is stopped.
@@ -164,8 +182,10 @@ impl Schedules {
     fn update_list(&self) -> Result<()> {
         // The response may lack a schedule that is created and approved during the request.
         let approved_before = self.approved();
-        let device_id = self.env.login.reload()?.device_id;
+        let login = self.env.login.reload()?;
+        let device_id = login.id_on_server()?;
         let schedules = self.env.client.schedules_of(&device_id)?;
+        let projects = project_ids(&login, &approved_before)?;
 
         let mut state = self.folders.state.lock();
         if state.is_stopped {
@@ -174,11 +194,25 @@ impl Schedules {
         let mut entries = Vec::new();
         for mut entry in state.entries.clone() {
             let approval = entry.folder.schedule.as_ref();
-            let is_orphan = approval.is_some_and(|old| old.device_id.as_ref() != Some(&device_id));
-            match schedules
+            let is_orphan = approval
+                .and_then(|approval| approval.device_id.as_ref())
+                .is_some_and(|id| *id != device_id);
+            let schedule = schedules
                 .iter()
-                .find(|schedule| entry.folder.approves(schedule))
+                .find(|schedule| entry.folder.approves(schedule));
+
+            if let Some(schedule) = schedule
+                && entry.folder.has_partial_approval()
             {
+                // Without its project, the schedule is listed as unapproved.
+                let Some(project) = projects.get(&entry.folder.project_name) else {
+                    continue;
+                };
+                entry.folder.project.clone_from(project);
+                entry.folder.schedule = Some(schedule.into());
+            }
+
+            match schedule {
                 Some(schedule) if schedule.enabled => entry.state = EntryState::Enabled,
                 Some(_) => entry.state = EntryState::Disabled,
                 // Nobody has chosen to stop syncing this folder.

@@ -63,6 +63,13 @@ pub(super) fn run(
     env.check_location(&folder.local)?;
 
     let login = env.login.reload()?;
+    (env.migrate_journal)(
+        &options.state_root,
+        &login.url,
+        &folder.local,
+        run.start_over,
+    )?;
+
     let device_id = login.device_id.clone();
     let meter = BandwidthMeter {
         limiter: env.limiter.clone(),

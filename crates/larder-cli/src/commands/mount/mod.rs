@@ -239,6 +239,7 @@ impl MountArgs {
         };
 
         let mut store = context.store_in(Some(source.clone()))?;
+        larder_device::migrate::device_directory(&store.data)?;
         store.conflicts = policy
             .conflicts
             .map(ConflictPolicy::from)
