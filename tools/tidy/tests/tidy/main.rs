@@ -1,6 +1,8 @@
 //! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on
-//! every dependency, dead links, tests that would never run, known faults, and the merge gate.
+//! every dependency, dead links, tests that would never run, known faults, the merge gate, and the
+//! versions of stored formats.
 
+mod formats;
 mod gate;
 mod known_faults;
 mod modules;
@@ -166,4 +168,14 @@ fn gate_tests_every_feature() {
 #[test]
 fn every_known_fault_has_a_test_and_is_listed() {
     fail_on(known_faults::mismatches(root()));
+}
+
+#[test]
+fn stored_formats_change_only_with_a_new_version() {
+    fail_on(formats::unversioned_changes(root()));
+}
+
+#[test]
+fn recorded_formats_are_never_rewritten() {
+    fail_on(formats::rewritten_records(root()));
 }
