@@ -13,6 +13,7 @@ pub mod namespace;
 pub mod process;
 pub mod proxy;
 pub mod rates;
+pub mod release;
 pub mod remote;
 pub mod server;
 pub mod upload;

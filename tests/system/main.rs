@@ -12,6 +12,7 @@ mod desktop;
 mod support;
 mod sync;
 mod two_servers;
+mod upgrade;
 mod server {
     mod busy_file;
     mod clients;
@@ -26,7 +27,6 @@ mod server {
     mod litmus;
     pub mod maintenance;
     pub mod nextcloud;
-    mod old_data;
     mod packaging;
     mod recipes;
     mod requests;

@@ -1,0 +1,261 @@
+//! Upgrades the devices of the fixtures under difficult conditions.
+
+use super::in_sandboxes;
+use crate::support::process;
+use crate::support::release::device::Device;
+use crate::support::release::drive::Drive;
+use crate::support::release::{Fixture, Machine, RELEASES, TIMEOUT_S, assert_files, items};
+use crate::support::remote::names;
+use crate::support::server::{PASSWORD, binary};
+use crate::support::world::snapshot_tree;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const URL: &str = "https://127.0.0.1:19150";
+/// The last release that had a store for each project, and saved no device ID.
+const PER_PROJECT: &str = "aadf18b5";
+/// The last release that saved no account.
+const WITHOUT_ACCOUNT: &str = "6d78432d";
+
+fn archives_of(releases: &[&str]) -> Vec<PathBuf> {
+    let path = |name| Path::new(RELEASES).join(format!("{name}.tar.gz"));
+    releases.iter().map(path).collect()
+}
+
+/// Returns the only directory in the default location of devices.
+fn data_dir(machine: &Machine) -> String {
+    let parent = machine.path(".local/share/larder-devices");
+    let [name] = &names(Path::new(&parent))[..] else {
+        panic!("{parent} does not have exactly one device");
+    };
+    format!("{parent}/{name}")
+}
+
+fn command(machine: &Machine, program: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env("HOME", machine.path(""))
+        .env("LARDER_PEERS", "false");
+    command
+}
+
+fn log_in(machine: &Machine, user: &str, password: &str) {
+    let fingerprint = fs::read_to_string(machine.path("../fingerprint")).expect("it is read");
+    let mut login = command(machine, binary());
+    login.args(["login", URL, "--user", user, "--fingerprint", &fingerprint]);
+    login.args(["--device", "laptop", "--password-stdin"]);
+    let running = process::start(&mut login).feed(password.as_bytes());
+    running.finish(TIMEOUT_S).ok();
+}
+
+/// Starts the server, and saves the fingerprint with which [`log_in`] trusts it.
+fn start_server(fixture: &Fixture) -> Drive<'_> {
+    let drive = Drive::start(fixture, "plain", &["--no-mount"]);
+    let status = drive.machine.run(&["status"]).stdout;
+    let fingerprint = status
+        .split_whitespace()
+        .find(|word| word.starts_with("sha256:"));
+    fs::write(
+        fixture.path("fingerprint"),
+        fingerprint.expect("it is shown"),
+    )
+    .expect("it is saved");
+    drive
+}
+
+/// What a device has after its upgrade, as far as that can be seen without a server.
+#[derive(Debug, PartialEq)]
+struct Upgraded {
+    status: String,
+    limits: Value,
+    files: BTreeMap<PathBuf, String>,
+    synced_folders: Vec<String>,
+    has_remains: bool,
+}
+
+impl Upgraded {
+    fn of(machine: &Machine) -> Self {
+        let status = machine.run(&["status"]).stdout;
+        let data = data_dir(machine);
+        let limits = machine.json(&["limit", "--data", &data]);
+        // The export fails for each file that is only on the server.
+        machine.run(&["export", &data, &machine.path("export")]);
+        Self {
+            status,
+            limits,
+            files: snapshot_tree(Path::new(&machine.path("export")), |_| String::new()),
+            synced_folders: names(Path::new(&machine.path(".local/share/.larder-sync"))),
+            has_remains: Path::new(&data).join("@earlier").exists(),
+        }
+    }
+}
+
+/// Upgrades the device again and again, and each time lets a later call of `syscalls` meet `fault`.
+/// Checks that the next command ends up with what an undisturbed upgrade gives.
+fn assert_survives(archive: &Path, syscalls: &str, fault: impl Fn(u32) -> String) {
+    let expected = Upgraded::of(&Fixture::unpack(archive).machine("laptop"));
+    assert!(expected.status.contains("Not sent"), "{expected:#?}");
+    assert!(
+        expected.files.len() > 10 && !expected.has_remains,
+        "{expected:#?}"
+    );
+
+    for call in larder_testkit::sample(1..) {
+        let fixture = Fixture::unpack(archive);
+        let machine = fixture.machine("laptop");
+        let trace = fixture.path("trace");
+        let mut strace = command(&machine, "strace");
+        strace.args(["-f", "-o", &trace, "-e", &format!("trace={syscalls}"), "-e"]);
+        strace.arg(format!("inject={syscalls}:{}", fault(call)));
+        process::run(strace.args([binary(), "status"]), TIMEOUT_S);
+
+        let trace = fs::read_to_string(trace).expect("the trace is read");
+        if !trace.contains("(INJECTED)") && !trace.contains("killed by SIGKILL") {
+            assert!(call > 1, "no call of {syscalls}");
+            return;
+        }
+        assert_eq!(
+            Upgraded::of(&machine),
+            expected,
+            "call {call} of {syscalls}"
+        );
+    }
+}
+
+#[test]
+fn a_device_upgrade_survives_being_killed_at_any_step() {
+    let archives = || archives_of(&[PER_PROJECT, WITHOUT_ACCOUNT]);
+    in_sandboxes(archives, |archive| {
+        for syscalls in ["/^rename", "fdatasync"] {
+            assert_survives(archive, syscalls, |call| format!("signal=KILL:when={call}"));
+        }
+    });
+}
+
+#[test]
+fn a_device_upgrade_survives_a_disk_that_fills_up_at_any_write() {
+    let archives = || archives_of(&[PER_PROJECT, WITHOUT_ACCOUNT]);
+    in_sandboxes(archives, |archive| {
+        assert_survives(archive, "/^pwrite", |call| {
+            format!("error=ENOSPC:when={call}+")
+        });
+    });
+}
+
+#[test]
+fn the_stores_of_a_running_earlier_release_stay_where_they_are() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let data = data_dir(&device.machine);
+            let lock = File::create(format!("{data}/home/lock")).expect("the file opens");
+            lock.lock().expect("the file is locked");
+
+            let before = names(Path::new(&data));
+            let point = device.machine.path("Larder");
+            for command in [&["mount", "--daemon", URL, &point][..], &["logout", URL]] {
+                let output = device.machine.run(command);
+                let is_explained = output.stderr.contains("an earlier version of Larder has");
+                assert!(output.code() != 0 && is_explained, "{output}");
+            }
+            assert_eq!(names(Path::new(&data)), before);
+
+            drop(lock);
+            let drive = start_server(&fixture);
+            device.start_unmounted();
+            device.assert_sends_changes(&drive);
+        },
+    );
+}
+
+#[test]
+fn a_login_right_after_the_upgrade_stays_the_same_device() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT, WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let drive = start_server(&fixture);
+            let device = Device::of(&fixture);
+
+            log_in(&device.machine, "admin", PASSWORD);
+            device.start_unmounted();
+            device.assert_sends_changes(&drive);
+            device.assert_rules(&drive);
+            device.assert_folders_continue(&drive);
+        },
+    );
+}
+
+#[test]
+fn unsent_changes_outlive_a_logout_and_go_to_no_other_user() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT, WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let logout = machine.run(&["logout", URL]);
+            assert!(
+                logout.stdout.contains("Kept") && logout.code() == 1,
+                "{logout}"
+            );
+            let data = data_dir(machine);
+
+            let drive = start_server(&fixture);
+            log_in(machine, "anna", "the password of anna");
+            let status = machine.run(&["status"]);
+            assert!(!status.stdout.contains("Not sent"), "{status}");
+            machine.ok(&["logout", URL]);
+
+            // The machine is a new device now, so its changes wait for the user's decision.
+            log_in(machine, "admin", PASSWORD);
+            assert_eq!(data_dir(machine), data);
+            device.start_unmounted();
+            machine.ok(&["resume", "--data", &data]);
+            machine.ok(&["push", "--send-held", "--wait", "--data", &data]);
+            assert_files(&device.manifest["unsent"], |path| drive.read(path));
+        },
+    );
+}
+
+#[test]
+fn a_second_store_of_a_project_is_a_problem_until_its_changes_are_sent() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let data = data_dir(machine);
+            let [first, second] = ["home", "old name"].map(|name| format!("{data}/{name}"));
+            process::ok("cp", &["-a", &first, &second], TIMEOUT_S);
+
+            let drive = start_server(&fixture);
+            device.start_unmounted();
+            let kept = || {
+                let status = machine.run(&["status", "--json", "--data", &data]);
+                let status: Value = serde_json::from_str(&status.stdout).expect("it is JSON");
+                let mut problems = items(&status["device_problems"]).to_vec();
+                problems.retain(|problem| problem["code"] == "project_unavailable");
+                problems
+            };
+            let [problem] = &kept()[..] else {
+                panic!("expected one problem: {:?}", kept());
+            };
+
+            let dir = problem["subject"].as_str().expect("it names the store");
+            machine.ok(&["resume", "--data", dir]);
+            machine.ok(&["push", "--wait", "--data", dir]);
+            assert_eq!(
+                drive.read("home/unsent.txt"),
+                Some(b"written offline in home\n".into())
+            );
+            assert_eq!(kept(), Vec::<Value>::new());
+        },
+    );
+}
