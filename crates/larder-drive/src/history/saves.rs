@@ -161,11 +161,25 @@ impl<'a> Saves<'a> {
             let prefix = deletion.name.as_bytes();
             return Ok(match self.previous_name(deletion)? {
                 Some(previous) if !previous.name.as_bytes().starts_with(prefix) => Meaning::Deleted,
+                None if self.may_be_unrecorded_rename(deletion)? => Meaning::Deleted,
                 _ => Meaning::Temporary,
             });
         }
 
         Ok(Meaning::Deleted)
+    }
+
+    /// Returns true for an editor's backup from 42fa8bcf, which recorded neither renames nor
+    /// authors. The backup may be the file that was moved aside, and no version leads to it.
+    fn may_be_unrecorded_rename(&self, deletion: &Deleted) -> Result<bool> {
+        Ok(deletion.name.as_bytes().ends_with(b"~")
+            && !saves::were_recorded_at(self.history.catalog(), deletion.at)?
+            && self
+                .history
+                .catalog()
+                .author_at(deletion.at)?
+                .user
+                .is_none())
     }
 
     /// Infers the successor of a file that was deleted before the drive recorded saves.

@@ -1,6 +1,6 @@
 //! Tests the conversion of trash folders.
 
-use super::{open, paths, problem, scratch};
+use super::{open, paths, problem, released_drive, scratch};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DrivePath, Location, Name, NodeId, Result, Timestamp};
 use larder_drive::desktop_trash::Trash;
@@ -210,6 +210,22 @@ fn a_later_save_does_not_turn_into_a_deleted_file() -> Result<()> {
     old.upgrade()?;
 
     assert_eq!(old.deleted()?.into_keys().collect::<Vec<_>>(), ["/other"]);
+    Ok(())
+}
+
+#[test]
+fn a_file_that_an_editor_moved_aside_without_a_record_is_still_listed() -> Result<()> {
+    let data = released_drive("42fa8bcf");
+    let opened = open(data.path())?;
+    opened.services()?;
+
+    let deleted = opened.drive.history().all_deleted(None, 100)?.entries;
+
+    let names: Vec<_> = deleted
+        .iter()
+        .map(|it| it.deletion.name.to_string())
+        .collect();
+    assert_eq!(names, ["Gone", "save_with_backup.txt~"]);
     Ok(())
 }
 
