@@ -28,7 +28,7 @@ const INFO: &[u8] = b"info";
 pub(super) fn migrate(drive: &Drive, home: &Drive) -> Result<Vec<Name>> {
     let mut kept = Vec::new();
     for trash in OldTrash::all_in(drive, home)? {
-        trash.convert_entries()?;
+        trash.convert_entries(Dating::AsTrashed)?;
         if !trash.remove_if_empty()? {
             kept.push(trash.name);
         }
@@ -40,12 +40,22 @@ pub(super) fn migrate(drive: &Drive, home: &Drive) -> Result<Vec<Name>> {
 /// folder may be part of a disk that someone is copying.
 pub(super) fn convert_late_entries(drive: &Drive, home: &Drive) -> Result<()> {
     for trash in OldTrash::all_in(drive, home)? {
-        let count = trash.convert_entries()?;
+        let count = trash.convert_entries(Dating::Now)?;
         if count > 0 || old_folders::is_numbered(&trash.name) {
             trash.remove_if_empty()?;
         }
     }
     Ok(())
+}
+
+/// The time that the deletion of an entry gets.
+#[derive(Clone, Copy)]
+enum Dating {
+    /// The time at which the entry was trashed.
+    AsTrashed,
+    /// The current time. Any editor can make up a late entry, whose deletion must neither expire
+    /// early nor escape an undo.
+    Now,
 }
 
 /// A trash folder in the root of a project.
@@ -94,8 +104,12 @@ impl<'a> OldTrash<'a> {
     }
 
     /// Converts the entries that name their origin, and returns their number.
-    fn convert_entries(&self) -> Result<usize> {
+    fn convert_entries(&self, dating: Dating) -> Result<usize> {
         let catalog = self.drive.catalog();
+        let time_of = |trashed_at| match dating {
+            Dating::AsTrashed => trashed_at,
+            Dating::Now => self.drive.now(),
+        };
         let mut count = 0;
         for folder in &self.entry_folders {
             let is_shown = folder.name.as_bytes() == FILES;
@@ -103,7 +117,9 @@ impl<'a> OldTrash<'a> {
                 let DirEntry { name, node } = entry?;
                 if let Some(to) = old_folders::original_location(self.drive, node.id)? {
                     let local_user = self.local_user.filter(|_| is_shown);
-                    self.convert((folder.node.id, name), node, to, local_user)?;
+                    let from = (folder.node.id, name);
+                    let at = time_of(self.trashed_at(&from, &node)?);
+                    self.convert(from, node, to, at, local_user)?;
                     count += 1;
                 }
             }
@@ -118,7 +134,7 @@ impl<'a> OldTrash<'a> {
                         },
                         unlink_op(&to, Unlink::Tree),
                     ];
-                    self.commit_deletion(&node, to.0, at, ops)?;
+                    self.commit_deletion(&node, to.0, time_of(at), ops)?;
                     count += 1;
                 }
             }
@@ -133,9 +149,9 @@ impl<'a> OldTrash<'a> {
         from: Location,
         node: Node,
         to: Location,
+        at: Timestamp,
         local_user: Option<u32>,
     ) -> Result<()> {
-        let at = self.trashed_at(&from, &node)?;
         let mut ops = vec![Op::Rename {
             from,
             to: to.clone(),

@@ -9,7 +9,7 @@ use crate::migrate::settings::backup_key_path;
 use larder_core::{ErrorKind, Result};
 use larder_services::{GuardRecord, Precondition, RecordChanges};
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const OLD: [&str; 3] = ["copy-key", "copy-state", "copy.json"];
 const NEW: [&str; 3] = ["backup-key", "backup-state", "backup.json"];
@@ -155,6 +155,6 @@ fn newer_records_are_refused_even_if_the_directory_does_not_announce_them() -> R
     let changed = after
         .keys()
         .filter(|name| after.get(*name) != before.get(*name));
-    assert_eq!(changed.collect::<Vec<_>>(), [Path::new(""); 0]);
+    assert_eq!(changed.collect::<Vec<_>>(), Vec::<&PathBuf>::new());
     Ok(())
 }

@@ -254,7 +254,11 @@ fn entries_that_a_device_sends_after_the_upgrade_are_converted_too() -> Result<(
     old.opened.continue_migrations();
 
     assert_eq!(paths(old.drive())?, [".Trash-1000"]);
-    let expected = BTreeMap::from([("/a".to_owned(), (at, "ben".to_owned()))]);
-    assert_eq!(old.deleted()?, expected);
+    let deleted = old.deleted()?;
+    assert_eq!(deleted.keys().collect::<Vec<_>>(), ["/a"]);
+    // Any editor can make up such an entry, so its deletion must not be dated back.
+    let (deleted_at, author) = &deleted["/a"];
+    assert!(*deleted_at > at);
+    assert_eq!(author, "ben");
     Ok(())
 }
