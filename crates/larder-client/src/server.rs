@@ -129,12 +129,17 @@ impl RemoteServer {
         self.second_factor_code = Some(second_factor_code.to_owned());
     }
 
-    /// Adds the credentials to a request. `authorization` is the value of the Authorization header.
+    /// Adds the credentials and this release's version to a request. `authorization` is the value of
+    /// the Authorization header.
     pub(crate) fn add_credentials(
         &self,
         request: request::Builder,
         authorization: &str,
     ) -> request::Builder {
+        let request = request.header(
+            larder_device_proto::VERSION_HEADER,
+            env!("CARGO_PKG_VERSION"),
+        );
         let request = match &self.session {
             Some(Session { cookie, csrf_token }) => request
                 .header(header::COOKIE, cookie)

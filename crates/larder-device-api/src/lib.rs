@@ -217,7 +217,12 @@ impl DeviceApi {
         let (route, caller, service) = self.authorize(head, caller).await?;
         let is_push = matches!(route, Route::UploadChunks | Route::Commits);
         let outdated = self.api.services().outdated_devices();
-        if is_push && outdated.contains(device_id(&caller)) {
+        if head
+            .headers
+            .contains_key(larder_device_proto::VERSION_HEADER)
+        {
+            outdated.remove(device_id(&caller));
+        } else if is_push && outdated.contains(device_id(&caller)) {
             return Ok(too_old::response());
         }
 

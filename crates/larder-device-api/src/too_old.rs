@@ -1,8 +1,8 @@
 //! Recognizes devices from before 0.1.0, and tells them to upgrade.
 //!
-//! Devices send no version. Those that are too old cannot read why an entry was rejected, and all
-//! of them call endpoints that no later device calls. Once a device has done so, it cannot push
-//! until it opens the stream of all projects, which every supported device does when it starts.
+//! Devices up to 0.1.0 send no version. Those that are too old cannot read why an entry was
+//! rejected, and all of them call endpoints that no later device calls. Once a device has done so,
+//! it cannot push until it sends a version, or opens the stream of all projects as 0.1.0 does.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};

@@ -95,3 +95,6 @@ pub use step::{WireLocation, WireRemoval, WireReplacedNode, WireStep};
 pub use text::{
     encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number, unescape_bytes,
 };
+
+/// The request header in which a device names its release, from 0.2.0 on.
+pub const VERSION_HEADER: &str = "larder-version";

@@ -129,6 +129,13 @@ fn a_device_from_before_0_1_0_is_told_to_upgrade_and_cannot_push_until_then() {
             "device-too-old"
         );
 
+        // A single command of the upgraded device opens no stream.
+        let headers = [("Authorization", device), ("Larder-Version", "0.2.0")];
+        world.send("GET", "/api/v1/projects/home/nodes/1", &headers, b"");
+        assert_eq!(listed(), [false, false], "{line}");
+        call_as_old_device().assert_problem(503, "unavailable");
+        assert_eq!(listed(), [true, true], "{line}");
+
         // The upgraded device is not held up by an old process that is still running.
         let _stream = laptop.go_online(&world);
         call_as_old_device().assert_problem(503, "unavailable");
