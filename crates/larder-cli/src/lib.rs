@@ -251,7 +251,7 @@ fn migrate_user_state(context: &CliContext) {
     let data = context.store().ok().map(|store| store.data);
     let sync_state = sync_state::state_directory(context);
     for error in larder_device::migrate::user_state(data.as_deref(), sync_state.as_deref()) {
-        tracing::warn!(%error, "cannot upgrade stored data");
+        tracing::warn!(%error, hint = error.hint(), "cannot upgrade stored data");
     }
 }
 

@@ -17,6 +17,14 @@ use std::fs::File;
 
 const FILE_NAME: &str = "accounts";
 
+/// What tells two accounts at one URL apart, without asking the server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claimant {
+    pub user: String,
+    /// The trusted certificates. With other ones, the URL may lead to another server.
+    pub ca: Option<String>,
+}
+
 /// Whom an ID stands for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,20 +33,20 @@ enum Owner {
     Presumed {
         /// The address under which the state was stored.
         url: String,
-        /// The user who was logged in there, if any.
-        user: Option<String>,
+        /// The login there, unless the user had logged out.
+        login: Option<Claimant>,
     },
     /// The account with this hash.
     Account(String),
 }
 
-/// Returns the ID for the state that was stored under `url`, while `user` was logged in there.
-pub(crate) fn presume(url: &str, user: Option<&str>) -> Result<String> {
+/// Returns the ID for the state that was stored under `url`, while `login` was there.
+pub(crate) fn presume(url: &str, login: Option<Claimant>) -> Result<String> {
     let id = format!("{:016x}", ChunkId::from_body(url.as_bytes()).prefix());
     update(|owners| {
         owners.entry(id.clone()).or_insert_with(|| Owner::Presumed {
             url: url.to_owned(),
-            user: user.map(str::to_owned),
+            login,
         });
     })?;
     Ok(id)
@@ -53,10 +61,10 @@ pub(crate) fn confirm(id: &str, account: &str) -> Result<()> {
     })
 }
 
-/// Returns the ID for a login of `user` at `url`, whose account has the hash `account`.
-pub(crate) fn id_of(account: &str, url: &str, user: &str) -> Result<String> {
+/// Returns the ID for a new login at `url`, whose account has the hash `account`.
+pub(crate) fn id_of(account: &str, url: &str, login: &Claimant) -> Result<String> {
     let mut found = None;
-    update(|owners| found = choose(owners, account, url, user))?;
+    update(|owners| found = choose(owners, account, url, login))?;
     Ok(found.unwrap_or_else(|| account.to_owned()))
 }
 
@@ -64,12 +72,12 @@ fn choose(
     owners: &BTreeMap<String, Owner>,
     account: &str,
     url: &str,
-    user: &str,
+    new: &Claimant,
 ) -> Option<String> {
     let is_confirmed = |owner: &Owner| matches!(owner, Owner::Account(known) if known == account);
     let is_presumed = |owner: &Owner| match owner {
-        Owner::Presumed { url: at, user: of } => {
-            at == url && of.as_ref().is_none_or(|of| of == user)
+        Owner::Presumed { url: at, login } => {
+            at == url && login.as_ref().is_none_or(|old| old == new)
         }
         Owner::Account(_) => false,
     };
@@ -101,9 +109,13 @@ mod tests {
 
     #[test]
     fn state_without_an_account_goes_to_its_own_user_only() {
+        let login = |user: &str, ca: &str| Claimant {
+            user: user.to_owned(),
+            ca: Some(ca.to_owned()),
+        };
         let presumed = |url: &str, user: Option<&str>| Owner::Presumed {
             url: url.to_owned(),
-            user: user.map(str::to_owned),
+            login: user.map(|user| login(user, "pinned")),
         };
         let owners = BTreeMap::from([
             ("anna".to_owned(), presumed("https://a", Some("anna"))),
@@ -119,8 +131,14 @@ mod tests {
             ("1234", "https://c", "anna", Some("known")),
             ("1234", "https://b", "anna", Some("known")),
         ] {
-            let chosen = choose(&owners, account, url, user);
+            let chosen = choose(&owners, account, url, &login(user, "pinned"));
             assert_eq!(chosen.as_deref(), expected, "{account} {url} {user}");
         }
+
+        let at_another_server = login("anna", "another certificate");
+        assert_eq!(
+            choose(&owners, "ffff", "https://a", &at_another_server),
+            None
+        );
     }
 }

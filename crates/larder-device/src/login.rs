@@ -1,7 +1,7 @@
 //! Registers this machine as a device with a server. No secrets are sent until the server has
 //! presented a certificate that the user trusts.
 
-use crate::account_ids;
+use crate::account_ids::{self, Claimant};
 use crate::client::new_client;
 use crate::credentials::{RegisteredServer, account_hash, fetch_device_id, fetch_drive, with_code};
 use crate::discovery::{DiscoveredServer, Trust};
@@ -160,10 +160,20 @@ impl Login {
             )));
         }
 
+        let account = match renewed {
+            Some(renewed) => renewed.account.clone(),
+            None => {
+                let claimant = Claimant {
+                    user: registered.user.clone(),
+                    ca: ca.clone(),
+                };
+                account_ids::id_of(&account_hash(&drive), &url, &claimant)?
+            }
+        };
         let mut server = RegisteredServer {
             url: url.clone(),
             later_urls: Vec::new(),
-            account: account_ids::id_of(&account_hash(&drive), &url, &registered.user)?,
+            account,
             user: registered.user,
             device: registered.name,
             device_id: renewed.map_or(registered.id, |renewed| renewed.device_id.clone()),

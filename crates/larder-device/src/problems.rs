@@ -328,19 +328,29 @@ fn of_earlier_release(data: &Path, login: &RegisteredServer) -> Vec<DeviceProble
 pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
     let login = RegisteredServer::load(server).ok()?;
     let data = device_directory(&login)?;
-    let was_never_mounted = check_device_format(&data).is_ok()
+    let format = check_device_format(&data);
+    let was_never_mounted = format.is_ok()
         && migrate::unmerged_stores(&data).is_empty()
         && KnownProjects::read(&data).is_ok_and(|known| known.projects.is_empty());
-    if was_never_mounted || sent_marker::exists(&data) {
+    if was_never_mounted || (format.is_ok() && sent_marker::exists(&data)) {
         return None;
     }
 
     let address = login.address();
-    let problem = DeviceProblem::new(
-        DeviceProblemCode::NotMounted,
-        format!("{address} is not mounted, and may have unsent changes"),
-        format!("Run `larder mount {address}`."),
-    );
+    let (summary, next_step) = match format {
+        Ok(()) => (
+            format!("{address} is not mounted, and may have unsent changes"),
+            format!("Run `larder mount {address}`."),
+        ),
+        Err(error) => (
+            format!("{address} may have unsent changes: {error}"),
+            format!(
+                "To send them, {}.",
+                error.hint().unwrap_or("mount the drive")
+            ),
+        ),
+    };
+    let problem = DeviceProblem::new(DeviceProblemCode::NotMounted, summary, next_step);
     Some(DeviceProblem {
         may_have_unsent: true,
         ..problem.about(address)

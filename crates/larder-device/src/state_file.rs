@@ -11,8 +11,8 @@ pub(crate) fn not_migrated_error(path: &Path) -> Error {
         path.display()
     );
     Error::unsupported(message).with_hint(
-        "stop the mounts and commands of that version, make sure that the disk has room, and try \
-         again",
+        "if that version is still running, unmount its folders, stop its commands, and mount \
+         again; otherwise, make sure that the disk has room",
     )
 }
 

@@ -16,6 +16,9 @@ use std::sync::Arc;
 
 /// The number of keys or chunks that are copied at a time.
 const BATCH: usize = 1024;
+/// What a hint asks for beyond the chunks: room for the catalog, and for the reserve that a new
+/// store creates as soon as it can.
+const MARGIN_BYTES: u64 = 128 << 20;
 /// The kinds of key that belong to the log and to all projects. Source: `docs/format/drive.md`.
 const SHARED_KINDS: [u8; 4] = *b"chqz";
 /// The first byte from which a key belongs to a project other than `home`.
@@ -40,11 +43,25 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Opens a store. Returns `None` if nothing was ever stored in it.
+    /// Opens a store, which need not be encrypted just because `deps` has a key. Returns `None` if
+    /// nothing was ever stored in it.
     ///
     /// # Errors
     /// `Corrupt` if the store has lost records, and errors from [`LogStore::open_read_only`].
     pub(super) fn open(earlier: &'a EarlierStore, deps: &LogDeps) -> Result<Option<Self>> {
+        match Self::open_with(earlier, deps) {
+            Err(error) if error.kind() == ErrorKind::Denied && deps.key.is_some() => {
+                let without_key = LogDeps {
+                    key: None,
+                    ..deps.clone()
+                };
+                Self::open_with(earlier, &without_key).map_err(|_| error)
+            }
+            opened => opened,
+        }
+    }
+
+    fn open_with(earlier: &'a EarlierStore, deps: &LogDeps) -> Result<Option<Self>> {
         let Some(project) = earlier.project()? else {
             return Ok(None);
         };
@@ -138,8 +155,11 @@ impl<'a> Source<'a> {
             }
         }
 
-        let free_bytes = target.store.available_bytes()?.unwrap_or(u64::MAX);
-        if needed_bytes <= free_bytes {
+        // New content stops at a floor, so a nearly full disk has to be above that floor too.
+        let headroom = target.store.headroom()?;
+        let missing_bytes =
+            (needed_bytes + headroom.floor_bytes).saturating_sub(headroom.free_bytes);
+        if needed_bytes == 0 || missing_bytes == 0 {
             return Ok(());
         }
         let message = format!(
@@ -149,7 +169,7 @@ impl<'a> Source<'a> {
         Err(Error::new(ErrorKind::NoSpace, message).with_hint(format!(
             "free up {} MiB on the disk of {}, and try again; the space is needed only until the \
              upgrade has finished",
-            (needed_bytes - free_bytes).div_ceil(1 << 20),
+            (missing_bytes + MARGIN_BYTES).div_ceil(1 << 20),
             target.data.display()
         )))
     }

@@ -10,7 +10,7 @@
 //! it waits until the device is opened.
 
 use super::earlier_store::{EarlierOrigin, EarlierStore, PUBLICATION_FILE};
-use super::{io_error, lock, logins, sync_folder, unless_full, wait_for_lock};
+use super::{entries, io_error, lock, logins, sync_folder, unless_full, wait_for_lock};
 use crate::known_projects::MIRRORS_FILE;
 use crate::origin_file::OriginFile;
 use larder_client::save_json;
@@ -52,7 +52,7 @@ pub fn device_directory(data: &Path) -> Result<()> {
     check_not_published(data)?;
 
     let _one_at_a_time = wait_for_lock(data)?;
-    let own = EarlierStore::at(data);
+    let own = EarlierStore::read(data)?;
     if own.as_ref().is_none_or(|own| own.origin.account.is_none()) {
         convert(data, own)?;
     }
@@ -83,7 +83,10 @@ fn check_not_published(data: &Path) -> Result<()> {
 /// Converts a directory whose origin file, if it has one, is that of `own`.
 fn convert(data: &Path, own: Option<EarlierStore>) -> Result<()> {
     let earlier = data.join(EARLIER_FOLDER);
-    let children = EarlierStore::all_in(data);
+    let mut children = Vec::new();
+    for dir in entries(data).iter().filter(|dir| is_device(dir)) {
+        children.extend(EarlierStore::read(dir)?);
+    }
     // An interrupted conversion may have moved some of the stores.
     let moved = EarlierStore::all_in(&earlier);
     let all = || own.iter().chain(&children).chain(&moved);

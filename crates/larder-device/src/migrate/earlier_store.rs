@@ -73,17 +73,20 @@ pub(super) struct EarlierStore {
 
 impl EarlierStore {
     /// Returns the store in `dir`, if `dir` has an origin file.
-    pub(super) fn at(dir: &Path) -> Option<Self> {
-        Some(Self {
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
+        let origin = read_json(dir, ORIGIN_FILE)?;
+        Ok(origin.map(|origin| Self {
             dir: dir.to_owned(),
-            origin: read_json(dir, ORIGIN_FILE).ok()??,
-        })
+            origin,
+        }))
     }
 
     /// Returns the stores in the subfolders of `parent`.
     pub(super) fn all_in(parent: &Path) -> Vec<Self> {
         let dirs = entries(parent);
-        dirs.iter().filter_map(|dir| Self::at(dir)).collect()
+        dirs.iter()
+            .filter_map(|dir| Self::read(dir).ok()?)
+            .collect()
     }
 
     /// Returns the store's project, or `None` if nothing was ever stored.

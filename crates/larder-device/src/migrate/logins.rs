@@ -1,7 +1,7 @@
 //! Gives an account to the logins that have none, which all releases before 0.1.0 wrote.
 
 use super::{entries, io_error, unless_full};
-use crate::account_ids;
+use crate::account_ids::{self, Claimant};
 use crate::credentials::{RegisteredServer, account_hash, parse_server_url};
 use larder_core::Result;
 use larder_system::directory_format::{Age, LOGINS};
@@ -81,7 +81,11 @@ fn convert(path: &Path) -> Result<()> {
     };
     let drive = login.saved_drive();
     login.account = if drive.account.is_empty() {
-        account_ids::presume(&login.url, Some(&login.user))?
+        let claimant = Claimant {
+            user: login.user.clone(),
+            ca: login.ca.clone(),
+        };
+        account_ids::presume(&login.url, Some(claimant))?
     } else {
         account_hash(&drive)
     };

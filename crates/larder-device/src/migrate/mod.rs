@@ -8,6 +8,7 @@
 //!   copy.
 //! - `synced` hands the state of synced folders over to their logins, and `schedules` converts the
 //!   approvals of schedules.
+//! - `mount_point` clears the folder in which each project had a mount of its own.
 //! - `trash` keeps the entries of trash folders in the desktop's trash.
 //!
 //! No step needs the server, and each one can be repeated after a crash.
@@ -16,6 +17,7 @@ mod copy;
 mod directory;
 mod earlier_store;
 mod logins;
+mod mount_point;
 mod published;
 mod schedules;
 mod stores;
@@ -24,6 +26,7 @@ pub(crate) mod trash;
 
 pub use directory::device_directory;
 pub use earlier_store::unmerged_stores;
+pub use mount_point::{clear_projects_folder, is_projects_folder};
 pub(crate) use published::EarlierPublication;
 pub use published::{WaitingPublication, waiting_publications};
 pub use stores::merge_stores;
@@ -94,7 +97,7 @@ fn lock(dir: &Path) -> Result<File> {
     if lock.try_lock().is_err() {
         let message = format!("an earlier version of Larder has {} open", dir.display());
         return Err(Error::conflict(message)
-            .with_hint("stop or restart its mounts and commands, and try again"));
+            .with_hint("unmount its folders, stop its commands, and try again"));
     }
     Ok(lock)
 }

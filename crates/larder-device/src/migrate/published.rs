@@ -10,7 +10,7 @@ use super::lock;
 use crate::credentials::{RegisteredServer, directory_name};
 use crate::folders::Folder;
 use crate::known_projects::KnownProjects;
-use larder_core::{ChunkId, ErrorKind, Result, hex};
+use larder_core::{ChunkId, Result, hex};
 use larder_drive::maintenance::Maintenance;
 use larder_store::log::LogDeps;
 use larder_system::data_directory::EARLIER_FOLDER;
@@ -97,7 +97,7 @@ impl<'a> EarlierPublication<'a> {
 
         // A mirror that has run since knows better what is published.
         if known.find_publication(local, project, remote).is_none()
-            && let Some(source) = open(&self.store, deps)?
+            && let Some(source) = Source::open(&self.store, deps)?
         {
             let target = Target {
                 data: self.data,
@@ -107,20 +107,6 @@ impl<'a> EarlierPublication<'a> {
             source.copy_to(&target, known, Some(remote))?;
         }
         self.store.delete()
-    }
-}
-
-/// Opens a store, which need not be encrypted just because the device is.
-fn open<'a>(store: &'a EarlierStore, deps: &LogDeps) -> Result<Option<Source<'a>>> {
-    match Source::open(store, deps) {
-        Err(error) if error.kind() == ErrorKind::Denied && deps.key.is_some() => {
-            let without_key = LogDeps {
-                key: None,
-                ..deps.clone()
-            };
-            Source::open(store, &without_key).map_err(|_| error)
-        }
-        opened => opened,
     }
 }
 

@@ -17,6 +17,7 @@ use larder_store::log::{LogDeps, LogSettings, LogStore};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op, Projects};
 use larder_system::actor;
 use larder_system::data_directory::{EARLIER_FOLDER, ORIGIN_FILE};
+use larder_system::paths::contains_store;
 use serde::Deserialize;
 use std::cmp::Reverse;
 use std::fs;
@@ -93,7 +94,9 @@ pub fn merge_stores(
         .iter()
         .try_for_each(|store| merger.merge_or_keep(store));
     let closed = merger.device.map_or(Ok(()), |device| device.store.close());
-    merged.and(closed)?;
+    merged
+        .and(closed)
+        .map_err(|error| error.context("upgrading the cache"))?;
 
     remove_remains(data);
     Ok(())
@@ -155,6 +158,11 @@ impl Merger<'_> {
             Ok(Some(source)) => self.merge(source)?,
             Ok(None) => None,
             Err(error) if error.kind() == ErrorKind::Corrupt => Some(error.to_string()),
+            // If the device's own store accepts the key, this store needs another one.
+            Err(error) if error.kind() == ErrorKind::Denied && contains_store(self.data) => {
+                self.device()?;
+                Some(error.to_string())
+            }
             Err(error) => return Err(error),
         };
         match reason {
@@ -179,7 +187,15 @@ impl Merger<'_> {
         }
 
         let data = self.data;
-        let device = self.device()?;
+        let device = self.device().map_err(|error| {
+            if !error.kind().is_full() {
+                return error;
+            }
+            error.with_hint(format!(
+                "free up space on the disk of {}, and try again",
+                data.display()
+            ))
+        })?;
         let target = Target {
             data,
             store: &device.store,

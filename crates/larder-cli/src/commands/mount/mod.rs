@@ -110,6 +110,7 @@ impl MountArgs {
         }
         self.warn_if_root_only(&dir)?;
         if address.is_some() {
+            larder_device::migrate::clear_projects_folder(&dir)?;
             create_mount_point(&dir)?;
         }
         // Any other folder that already exists, such as ~/mnt, may have further uses.

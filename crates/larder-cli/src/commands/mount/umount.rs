@@ -12,6 +12,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, Unmounted};
 use larder_daemon::drive::mount_table::{self, MountEntry};
+use larder_device::migrate;
 use larder_device::origin_file::OriginFile;
 use larder_sync::UnsentFiles;
 use larder_system::clock::tick;
@@ -60,7 +61,9 @@ impl UmountArgs {
         // Look this up now, while the mount is still in the mount table.
         let mount_again = remount_command(&dir)?;
         let was_automatic = autostart::forget(&dir);
-        let unsent = if was_automatic && mount_table::find_at(&dir)?.is_none() {
+        let unsent = if migrate::is_projects_folder(&dir) {
+            unmount_each_project(context, &dir)?
+        } else if was_automatic && mount_table::find_at(&dir)?.is_none() {
             UnsentFiles::default()
         } else {
             unmount(context, &dir)?
@@ -220,6 +223,19 @@ fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
     };
     process.wait_for_exit()?;
     Ok(process.unsent)
+}
+
+/// Ends the mounts that an earlier release has made in the subfolders of `dir`. Its processes keep
+/// their unsent changes, but do not count them here.
+fn unmount_each_project(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    for mount in mount_table::all()? {
+        if mount.dir.parent() == Some(&dir) && !larder_fuse::is_abandoned(&mount.dir)? {
+            unmount(context, &mount.dir)?;
+        }
+    }
+    migrate::clear_projects_folder(&dir)?;
+    Ok(UnsentFiles::default())
 }
 
 /// Unmounts the drive at `dir`. Returns the process that may still have the data directory open, if
