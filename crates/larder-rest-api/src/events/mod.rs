@@ -12,9 +12,7 @@ pub(crate) use feed::{EventFeed, EventReader, ProjectEvents};
 pub(crate) use page_cache::PageCache;
 
 use http::{Response, request};
-use larder_api_common::notifications::{
-    Listener, TransferFeed, Upgrade, upgrade_required,
-};
+use larder_api_common::notifications::{Listener, TransferFeed, Upgrade, upgrade_required};
 use larder_api_common::{Body, Failure};
 use larder_services::Caller;
 
