@@ -184,7 +184,10 @@ fn end_processes(prefix: &str, signal: i32) -> bool {
         let mut variables = variables.split_inclusive(|byte| *byte == 0);
         variables.any(|variable| variable.starts_with(prefix.as_bytes()))
     };
-    let ids: Vec<i32> = ids.filter(is_ours).collect();
+    // The processes in a sandbox have the same variables, but belong to another test.
+    let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/pid")).ok();
+    let is_in_our_namespace = |id: &i32| namespace(&id.to_string()) == namespace("self");
+    let ids: Vec<i32> = ids.filter(is_ours).filter(is_in_our_namespace).collect();
     for id in &ids {
         process::signal(*id, signal);
     }
