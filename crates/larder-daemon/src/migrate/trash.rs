@@ -58,6 +58,14 @@ enum Dating {
     Now,
 }
 
+/// When the deletion of an entry takes place, and whose it is.
+#[derive(Clone, Copy)]
+struct Stamp {
+    at: Timestamp,
+    /// The time of a commit by the deletion's author.
+    authored_at: Timestamp,
+}
+
 /// A trash folder in the root of a project.
 struct OldTrash<'a> {
     drive: &'a Drive,
@@ -106,10 +114,6 @@ impl<'a> OldTrash<'a> {
     /// Converts the entries that name their origin, and returns their number.
     fn convert_entries(&self, dating: Dating) -> Result<usize> {
         let catalog = self.drive.catalog();
-        let time_of = |trashed_at| match dating {
-            Dating::AsTrashed => trashed_at,
-            Dating::Now => self.drive.now(),
-        };
         let mut count = 0;
         for folder in &self.entry_folders {
             let is_shown = folder.name.as_bytes() == FILES;
@@ -118,8 +122,9 @@ impl<'a> OldTrash<'a> {
                 if let Some(to) = old_folders::original_location(self.drive, node.id)? {
                     let local_user = self.local_user.filter(|_| is_shown);
                     let from = (folder.node.id, name);
-                    let at = time_of(self.trashed_at(&from, &node)?);
-                    self.convert(from, node, to, at, local_user)?;
+                    let stamp =
+                        self.stamp(dating, folder, self.arrived_at(&from, node.id)?, &node)?;
+                    self.convert(from, node, to, stamp, local_user)?;
                     count += 1;
                 }
             }
@@ -134,7 +139,8 @@ impl<'a> OldTrash<'a> {
                         },
                         unlink_op(&to, Unlink::Tree),
                     ];
-                    self.commit_deletion(&node, to.0, time_of(at), ops)?;
+                    let stamp = self.stamp(dating, folder, Some(at), &node)?;
+                    self.commit_deletion(&node, to.0, stamp, ops)?;
                     count += 1;
                 }
             }
@@ -149,7 +155,7 @@ impl<'a> OldTrash<'a> {
         from: Location,
         node: Node,
         to: Location,
-        at: Timestamp,
+        stamp: Stamp,
         local_user: Option<u32>,
     ) -> Result<()> {
         let mut ops = vec![Op::Rename {
@@ -158,7 +164,7 @@ impl<'a> OldTrash<'a> {
             replace: Replace::Nothing,
         }];
 
-        let items = self.desktop_items(local_user, at, &to, &node)?;
+        let items = self.desktop_items(local_user, stamp.at, &to, &node)?;
         if local_user.is_some()
             && let Some((entry, contents)) = items.split_first()
         {
@@ -179,7 +185,7 @@ impl<'a> OldTrash<'a> {
         if items.is_empty() {
             ops.push(unlink_op(&to, Unlink::Tree));
         }
-        self.commit_deletion(&node, to.0, at, ops)
+        self.commit_deletion(&node, to.0, stamp, ops)
     }
 
     /// Returns the items of an entry in a desktop's trash, or none if the entry is too large for a
@@ -198,19 +204,50 @@ impl<'a> OldTrash<'a> {
         }
     }
 
-    /// Returns the time of the commit that put `node` at `location`. The history orders changes by
+    /// Dates the deletion of `node`, which was put into `folder` at the time `trashed_at`.
+    fn stamp(
+        &self,
+        dating: Dating,
+        folder: &DirEntry,
+        trashed_at: Option<Timestamp>,
+        node: &Node,
+    ) -> Result<Stamp> {
+        match dating {
+            Dating::AsTrashed => {
+                // A device that trashed a new file before sending it created the file in the trash.
+                let at = trashed_at.unwrap_or(node.ctime.max(node.btime));
+                Ok(Stamp {
+                    at,
+                    authored_at: at,
+                })
+            }
+            Dating::Now => {
+                // Whoever renames a folder into a trash has trashed everything in it.
+                let location = (folder.node.parent, folder.name.clone());
+                let arrivals = [
+                    self.arrived_at(&location, folder.node.id)?,
+                    self.arrived_at(&(NodeId::ROOT, self.name.clone()), self.id)?,
+                ];
+                let at = self.drive.now();
+                let trashed_at = trashed_at.unwrap_or(at);
+                let authored_at = arrivals.into_iter().flatten().fold(trashed_at, Ord::max);
+                Ok(Stamp { at, authored_at })
+            }
+        }
+    }
+
+    /// Returns the time of the commit that moved `node` to `location`. The history orders changes by
     /// that time, and an offline device may have set a much earlier ctime.
-    fn trashed_at(&self, location: &Location, node: &Node) -> Result<Timestamp> {
+    fn arrived_at(&self, location: &Location, node: NodeId) -> Result<Option<Timestamp>> {
         let catalog = self.drive.catalog();
         let mut at = None;
         for arrival in paginate(|after| catalog.arrivals(location, after, PAGE_SIZE)) {
             let arrival = arrival?;
-            if arrival.node == node.id {
+            if arrival.node == node {
                 at = Some(arrival.at);
             }
         }
-        // A device that trashed a new file before sending it created the file in the trash.
-        Ok(at.unwrap_or(node.ctime.max(node.btime)))
+        Ok(at)
     }
 
     /// Returns the restorable nodes that were deleted from `folder`, each with its time.
@@ -230,13 +267,13 @@ impl<'a> OldTrash<'a> {
         Ok(emptied)
     }
 
-    /// Commits `ops`, which delete `node` from the folder `parent`, as a change that was made at
-    /// the time `at` by whoever was working then.
+    /// Commits `ops`, which delete `node` from the folder `parent`, with the time and the author
+    /// that `stamp` gives.
     fn commit_deletion(
         &self,
         node: &Node,
         parent: NodeId,
-        at: Timestamp,
+        stamp: Stamp,
         mut ops: Vec<Op>,
     ) -> Result<()> {
         let catalog = self.drive.catalog();
@@ -257,7 +294,8 @@ impl<'a> OldTrash<'a> {
             },
         });
 
-        let commits = self.drive.commits().backdated(at, catalog.author_at(at)?);
+        let author = catalog.author_at(stamp.authored_at)?;
+        let commits = self.drive.commits().backdated(stamp.at, author);
         commits.commit(&actor(), expect, ops, Durability::Process)?;
         Ok(())
     }
