@@ -426,7 +426,8 @@ fn a_damaged_record_does_not_block_its_file() {
     let damage = Op::SetRecord {
         table: RawTable::Documents,
         key,
-        value: Some(vec![0xff]),
+        // A record that ends after its format byte.
+        value: Some(vec![1]),
     };
     world.server.run(damage).expect("the record is written");
     world.run("mv a.txt b.txt; rm b.txt");
