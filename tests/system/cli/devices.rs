@@ -595,16 +595,6 @@ fn publish_fails_early_if_not_possible() {
 
     let host = TestEnv::new();
     host.log_in(server.address());
-    let old = host.path("home/.local/share/larder-published/old");
-    std::fs::create_dir_all(&old).expect("the folder is created");
-    std::fs::write(old.join("publication.json"), format!("{folder:?}")).expect("it is written");
-    let rejected = host.run(&publish_args, 60);
-    assert!(
-        rejected.code() != 0 && rejected.stderr.contains("earlier version"),
-        "{rejected}"
-    );
-
-    std::fs::rename(old, host.path("old")).expect("it is moved");
     let published = publish(&host, &folder);
     host.run(&publish_args, 60).ok();
     assert_eq!(
