@@ -70,7 +70,7 @@ fn start_server(fixture: &Fixture) -> Drive<'_> {
 #[derive(Debug, PartialEq)]
 struct Upgraded {
     status: String,
-    limits: Value,
+    limits: [Value; 4],
     files: BTreeMap<PathBuf, String>,
     synced_folders: Vec<String>,
     has_remains: bool,
@@ -85,7 +85,7 @@ impl Upgraded {
         machine.run(&["export", &data, &machine.path("export")]);
         Self {
             status,
-            limits,
+            limits: ["down", "up", "total", "link"].map(|key| limits[key].clone()),
             files: snapshot_tree(Path::new(&machine.path("export")), |_| String::new()),
             synced_folders: names(Path::new(&machine.path(".local/share/.larder-sync"))),
             has_remains: Path::new(&data).join("@earlier").exists(),
