@@ -5,6 +5,7 @@
 //! [records](saves) each save. Only for history from before those records is the answer inferred.
 
 use super::VersionEntry;
+use crate::privileges::OLD_TRASH_XATTR;
 use crate::{History, is_in_tree};
 use larder_core::{Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Arrival, ArrivalKind, Deleted, FormerName};
@@ -273,6 +274,11 @@ impl History<'_> {
 
     /// Returns true if the same author gave the name `lost` to `file` within a minute.
     fn was_unrecorded_save(&self, lost: &FormerName, file: &Node) -> Result<bool> {
+        // Moving a file to the trash is never a step of a save.
+        if existing(self.catalog().xattr(lost.node, OLD_TRASH_XATTR))?.is_some() {
+            return Ok(false);
+        }
+
         let location = (lost.parent, lost.name.clone());
 
         // The file was either created with the name, or has a record of its arrival. Start just

@@ -87,6 +87,10 @@ impl OldDrive {
 
     /// Lets Ben move `path` to `trash`, and returns the time.
     fn trash(&self, path: &str, trash: &str) -> Result<Timestamp> {
+        self.trash_as("ben", path, trash)
+    }
+
+    fn trash_as(&self, author: &str, path: &str, trash: &str) -> Result<Timestamp> {
         let (node, from) = (self.id(path)?, self.location(path)?);
         let origin = serde_json::json!({ "path": path, "folder": from.0, "seen": null });
         self.commit(vec![Op::SetXattr {
@@ -98,7 +102,7 @@ impl OldDrive {
         self.create(&format!("{trash}/info/{}.trashinfo", from.1))?;
 
         let to = (self.id(&format!("{trash}/files"))?, from.1.clone());
-        self.drive().rename(&user("ben"), from, to)?;
+        self.drive().rename(&user(author), from, to)?;
         Ok(self.drive().catalog().node(node)?.ctime)
     }
 
@@ -210,6 +214,20 @@ fn a_later_save_does_not_turn_into_a_deleted_file() -> Result<()> {
     old.upgrade()?;
 
     assert_eq!(old.deleted()?.into_keys().collect::<Vec<_>>(), ["/other"]);
+    Ok(())
+}
+
+#[test]
+fn a_trashed_file_is_listed_although_its_author_has_reused_the_name_at_once() -> Result<()> {
+    let old = OldDrive::with(&["report"])?;
+    let report = old.id("report")?;
+    old.trash_as("ann", "report", LAPTOP)?;
+    old.create("report")?;
+
+    old.upgrade()?;
+
+    let deleted: Vec<_> = old.deleted()?.into_keys().collect();
+    assert_eq!(deleted, [format!("/report (trashed {report})")]);
     Ok(())
 }
 
