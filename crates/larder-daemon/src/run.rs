@@ -210,9 +210,9 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             }
 
             let services = opened.services()?;
-            services
-                .audit()
-                .record_settings(&audited_settings(&plan.store, http));
+            let audited = audited_settings(&plan.store, http);
+            let former = crate::migrate::settings::former_spellings(&audited);
+            services.audit().record_settings(&audited, &former);
             ready.shown = opened
                 .shown_folders
                 .start(&services, &opened.settings, http);

@@ -17,6 +17,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+/// The values of server settings, by name.
+type SettingValues = BTreeMap<&'static str, String>;
+
 /// A filter for events. All conditions must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditFilter {
@@ -75,14 +78,15 @@ impl AuditLog {
     }
 
     /// Records in the audit log which server settings have changed since the last start. Only
-    /// digests of the values are stored. Errors are only logged.
-    pub fn record_settings(&self, values: &BTreeMap<&'static str, String>) {
-        if let Err(error) = self.try_record_settings(values) {
+    /// digests of the values are stored. `former` has the values that an earlier release spelled
+    /// differently, in that spelling. Errors are only logged.
+    pub fn record_settings(&self, values: &SettingValues, former: &SettingValues) {
+        if let Err(error) = self.try_record_settings(values, former) {
             tracing::warn!(%error, "cannot record settings in the audit log");
         }
     }
 
-    fn try_record_settings(&self, values: &BTreeMap<&'static str, String>) -> Result<()> {
+    fn try_record_settings(&self, values: &SettingValues, former: &SettingValues) -> Result<()> {
         let catalog = self.records.catalog();
         let table = RawTable::Settings;
         let stored = catalog
@@ -103,9 +107,11 @@ impl AuditLog {
 
         // A setting that is new in this release does not count as changed.
         let has_changed = |name: &&str| {
+            let spellings = [values.get(*name), former.get(*name)];
+            let is_current = |old| spellings.into_iter().flatten().any(|it| digest(it) == old);
             old_digests
                 .get(*name)
-                .is_some_and(|old| new_digests.get(*name) != Some(old))
+                .is_some_and(|old| !is_current(old.as_str()))
         };
         let changed: Vec<&'static str> = values.keys().copied().filter(has_changed).collect();
         let mut changes = RecordChanges::default();

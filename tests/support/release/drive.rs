@@ -300,5 +300,7 @@ impl<'a> Drive<'a> {
         let is_addition =
             |event: &Value| event["event"] == "user-added" && event["object"] == "anna";
         assert!(items(&audit["events"]).iter().any(is_addition), "{audit}");
+        // No fixture has ever had a proxy.
+        assert!(!audit.to_string().contains("trusted-proxy"), "{audit}");
     }
 }

@@ -8,7 +8,7 @@ use larder_server::tls::CertificateSource;
 use std::collections::BTreeMap;
 
 /// Returns the audited settings, keyed by their names in the configuration file. None of the values
-/// is secret.
+/// is secret. Their digests are stored, so a value whose spelling changes needs a migration.
 pub fn audited_settings(
     store: &StoreSettings,
     server: &ServerSettings,

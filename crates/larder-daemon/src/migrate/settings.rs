@@ -2,6 +2,7 @@
 //! may not write to it, so its keys are translated each time that it is read.
 
 use super::directory::{FORMER_KEY_FILE, current_name};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::DeTable;
@@ -52,4 +53,16 @@ pub(crate) fn backup_key_path(configured: &Path) -> PathBuf {
         }
     }
     configured.to_owned()
+}
+
+/// Returns those of the `audited` settings that releases up to 25428e47 spelled differently, in
+/// their spelling. The audit log has only digests, so it would otherwise report a change.
+pub(crate) fn former_spellings(
+    audited: &BTreeMap<&'static str, String>,
+) -> BTreeMap<&'static str, String> {
+    let name = "trusted-proxy";
+    let former = audited[name]
+        .replace("TrustedProxies", "Proxies")
+        .replace("prefix_len", "bits");
+    BTreeMap::from([(name, former)])
 }
