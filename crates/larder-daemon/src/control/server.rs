@@ -216,9 +216,13 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let peer = stream.peer_cred()?;
     let user = peer.uid();
     let pid = peer.pid();
-    let (line, passed_mount) =
-        tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await??;
+    let received = tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await;
     let (reader, mut writer) = stream.into_split();
+    let Ok(received) = received else {
+        let error = Error::unavailable("the command took too long to arrive, and was not run");
+        return write_outcome(&mut writer, Err(error.with_hint("try again"))).await;
+    };
+    let (line, passed_mount) = received?;
 
     let is_root = user == 0;
     let is_owner = user == rustix::process::geteuid().as_raw();
