@@ -438,6 +438,7 @@ pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
     mounts.dedup_by_key(|mount| mount.data());
     // Skip the data directories that this user cannot read.
     mounts.retain(|mount| OriginFile::read(&mount.data()).is_ok());
+    mounts.retain(|mount| !larder_device::migrate::is_left_over(&mount.dir, &mount.data()));
     Ok(mounts
         .into_iter()
         .map(|mount| (mount.data(), mount.dir))

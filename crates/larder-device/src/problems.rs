@@ -235,8 +235,8 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         ));
     }
     if only.is_none() {
-        problems.extend(of_earlier_release(device.data(), &device.deps.login));
-        problems.extend(device.folders().list().iter().filter_map(of_folder));
+        let folders = device.folders().list();
+        problems.extend(of_folders(&folders, device.data(), &device.deps.login));
         for (_, conflicts) in conflicts::only_in_folders(device) {
             add_conflict_problems(&conflicts, &mut problems);
         }
@@ -274,11 +274,21 @@ pub fn of_stopped_folders(server: &str) -> Vec<DeviceProblem> {
     let Some(data) = device_directory(&login) else {
         return Vec::new();
     };
-    folders::without_process(&data)
-        .iter()
-        .filter_map(of_folder)
-        .chain(of_earlier_release(&data, &login))
-        .collect()
+    of_folders(&folders::without_process(&data), &data, &login)
+}
+
+/// Returns the problems of the `folders` of the device in `data`, and those of its upgrade. A folder
+/// that the upgrade has left behind cannot run, so it needs no second problem that says so.
+fn of_folders(
+    folders: &[DeviceFolder],
+    data: &Path,
+    login: &RegisteredServer,
+) -> Vec<DeviceProblem> {
+    let mut problems = of_earlier_release(data, login);
+    let mut others: Vec<DeviceProblem> = folders.iter().filter_map(of_folder).collect();
+    others.retain(|other| !problems.iter().any(|it| it.subject == other.subject));
+    problems.extend(others);
+    problems
 }
 
 /// Returns the problems with what an earlier release has stored for the device in `data`.
@@ -298,7 +308,11 @@ fn of_earlier_release(data: &Path, login: &RegisteredServer) -> Vec<DeviceProble
         problems.push(problem.about(&dir));
     }
 
-    if let Some(state_root) = folders::pair::default_state_root() {
+    let chosen_root = data.join(folders::pair::STATE_DIR);
+    for state_root in folders::pair::default_state_root()
+        .into_iter()
+        .chain([chosen_root])
+    {
         let kept = migrate::synced::kept(&state_root, &login.url);
         problems.extend(kept.iter().filter_map(of_folder));
     }
@@ -308,16 +322,27 @@ fn of_earlier_release(data: &Path, login: &RegisteredServer) -> Vec<DeviceProble
             continue;
         }
         let local = waiting.local.display().to_string();
-        let problem = DeviceProblem::new(
-            DeviceProblemCode::FolderFailed,
-            format!("{local} has not been published since the upgrade, so its files do not open"),
-            format!(
-                "Run `larder publish {} PROJECT/FOLDER` with the same destination as before. If \
-                 you no longer publish the folder, move {} elsewhere.",
-                shell_quote(&local),
-                waiting.dir.display()
-            ),
+        let command = format!(
+            "`larder publish {} PROJECT/FOLDER` with the same destination as before",
+            shell_quote(&local)
         );
+        let (summary, next_step) = if waiting.is_running() {
+            (
+                format!("an earlier version of Larder is still publishing {local}"),
+                format!("Stop that program, and run {command}."),
+            )
+        } else {
+            (
+                format!(
+                    "{local} has not been published since the upgrade, so its files do not open"
+                ),
+                format!(
+                    "Run {command}. If you no longer publish the folder, move {} elsewhere.",
+                    waiting.dir.display()
+                ),
+            )
+        };
+        let problem = DeviceProblem::new(DeviceProblemCode::FolderFailed, summary, next_step);
         problems.push(problem.about(&local));
     }
     problems

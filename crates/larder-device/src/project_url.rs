@@ -8,8 +8,9 @@ use larder_core::{Error, ErrorKind, Name, Result, Timestamp};
 use larder_device_proto::{Origin, unescape_bytes};
 use larder_policy::point_in_time::split_project;
 use larder_rest_proto::HOME;
-use larder_system::data_directory::{contains_drive, create_private};
+use larder_system::data_directory::{EARLIER_FOLDER, contains_drive, create_private};
 use larder_system::paths;
+use larder_system::shell::shell_quote;
 use larder_system::source::{self, MountSource, Scope};
 use larder_system::time;
 use std::path::{Path, PathBuf};
@@ -211,7 +212,15 @@ fn find_device(server: &RegisteredServer, data: Option<PathBuf>) -> Result<(Path
         }
         _ => {
             let message = format!("{} contains another drive", data.display());
-            Err(Error::conflict(message).with_hint("choose another directory with --data"))
+            let mut hint = "choose another directory with --data".to_owned();
+            if data.join(EARLIER_FOLDER).exists() {
+                hint += &format!(
+                    "; an earlier version may have left unsent changes for this server here, which \
+                     `larder status --data {}` lists",
+                    shell_quote(&data.to_string_lossy())
+                );
+            }
+            Err(Error::conflict(message).with_hint(hint))
         }
     }
 }

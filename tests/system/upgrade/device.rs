@@ -1,13 +1,15 @@
 //! Upgrades the devices of the fixtures under difficult conditions.
 
 use super::in_sandboxes;
-use crate::support::process;
 use crate::support::release::device::Device;
 use crate::support::release::drive::Drive;
-use crate::support::release::{Fixture, Machine, RELEASES, TIMEOUT_S, assert_files, items};
+use crate::support::release::{
+    Fixture, Machine, RELEASES, TIMEOUT_S, assert_files, item, items, text,
+};
 use crate::support::remote::names;
 use crate::support::server::{PASSWORD, binary};
 use crate::support::world::snapshot_tree;
+use crate::support::{eventually, process};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,6 +34,15 @@ fn data_dir(machine: &Machine) -> String {
         panic!("{parent} does not have exactly one device");
     };
     format!("{parent}/{name}")
+}
+
+/// Returns the problems that the running device lists about the local folder `name`.
+fn problems_of(machine: &Machine, name: &str) -> Vec<Value> {
+    let status = machine.run(&["status", "--json", "--data", &data_dir(machine)]);
+    let status: Value = serde_json::from_str(&status.stdout).expect("it is JSON");
+    let mut problems = items(&status["device_problems"]).to_vec();
+    problems.retain(|problem| problem["subject"] == machine.path(name));
+    problems
 }
 
 fn command(machine: &Machine, program: &str) -> Command {
@@ -256,6 +267,96 @@ fn a_second_store_of_a_project_is_a_problem_until_its_changes_are_sent() {
                 Some(b"written offline in home\n".into())
             );
             assert_eq!(kept(), Vec::<Value>::new());
+        },
+    );
+}
+
+#[test]
+fn a_folder_that_an_earlier_release_still_publishes_is_refused_until_that_ends() {
+    in_sandboxes(
+        || archives_of(&[WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let stores = machine.path(".local/share/larder-published");
+            let store = &names(Path::new(&stores))[0];
+            let lock = File::create(format!("{stores}/{store}/lock")).expect("the file opens");
+            lock.lock().expect("the file is locked");
+            let _drive = start_server(&fixture);
+            device.start_unmounted();
+
+            let publish = ["publish", &machine.path("Footage"), "photos/footage"];
+            let refusal = machine.run(&publish);
+            assert!(
+                refusal.code() != 0 && refusal.stderr.contains("is still publishing"),
+                "{refusal}"
+            );
+            let problems = Value::from(problems_of(machine, "Footage")).to_string();
+            assert!(problems.contains("is still publishing"), "{problems}");
+
+            drop(lock);
+            machine.ok(&publish);
+            assert!(eventually(|| problems_of(machine, "Footage").is_empty()));
+        },
+    );
+}
+
+#[test]
+fn a_scheduled_folder_with_a_damaged_journal_is_one_problem() {
+    in_sandboxes(
+        || archives_of(&[WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let root = machine.path(".local/share/.larder-sync");
+            for pair in names(Path::new(&root)) {
+                let journal = Path::new(&root).join(pair).join("journal");
+                if journal.exists() {
+                    fs::write(journal, [7; 100]).expect("the journal is overwritten");
+                }
+            }
+            let _drive = start_server(&fixture);
+            device.start_unmounted();
+
+            let schedules = machine.json(&["admin", "schedule", "list"]);
+            let id = text(&item(&schedules, "remote_path", "home/scans")["id"]);
+            machine.run(&["admin", "schedule", "run", id]);
+            let has_run = || machine.run(&["folders"]).stdout.contains("cannot be read");
+            assert!(eventually(has_run));
+
+            let problems = problems_of(machine, "Scans");
+            assert_eq!(problems.len(), 1, "{problems:?}");
+            assert!(problems[0].to_string().contains("cannot be read"));
+        },
+    );
+}
+
+#[test]
+fn the_dead_mounts_of_single_projects_do_not_break_the_status() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let machine = fixture.machine("laptop");
+            let _drive = start_server(&fixture);
+
+            // Leave what a killed mount leaves, once the upgrade has taken its store away.
+            let [point, store] = ["Larder/home", "store"].map(|name| machine.path(name));
+            fs::create_dir(&point).expect("the folder is created");
+            let source = format!("{URL}/home");
+            machine.ok(&["mount", "--daemon", "--data", &store, &source, &point]);
+            let pid = fs::read_to_string(format!("{store}/lock")).expect("the lock is read");
+            process::signal(pid.parse().expect("it is a number"), libc::SIGKILL);
+            assert!(eventually(|| fs::read_dir(&point).is_err()));
+            fs::rename(&store, machine.path("moved")).expect("the store is moved");
+            fs::write(machine.path("Larder/.larder-projects"), URL).expect("it is written");
+
+            let status = machine.run(&["status"]).ok();
+            assert!(status.stdout.contains("Not sent"), "{status}");
+            machine.ok(&["mount", "--daemon", URL, &machine.path("Larder")]);
+            assert!(Path::new(&point).join("unsent.txt").exists());
         },
     );
 }

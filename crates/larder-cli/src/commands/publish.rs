@@ -72,6 +72,8 @@ impl PublishArgs {
         });
         let remote = folders::destination(context, &login, &self.to)?;
         let folder = folders::resolve(context, &login, &self.dir, &remote, mode)?;
+        let data = context.options.data.as_deref();
+        larder_device::migrate::check_publishing_has_ended(&folder.local, data)?;
 
         let projects = login.connection()?.own_projects(None)?;
         if projects

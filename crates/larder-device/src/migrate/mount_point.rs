@@ -21,6 +21,12 @@ pub fn is_projects_folder(dir: &Path) -> bool {
     is_plain_folder && dir.join(MARKER_FILE).exists()
 }
 
+/// Returns true if the mount at `dir` is one of those mounts, and its store has left `data`. That
+/// store was not open, so the mount is dead, and there is no drive behind it.
+pub fn is_left_over(dir: &Path, data: &Path) -> bool {
+    !data.exists() && dir.parent().is_some_and(is_projects_folder)
+}
+
 /// Removes the marker, the dead mounts and the empty subfolders from such a folder. The marker stays
 /// while a project is still mounted. Any other folder is left alone.
 ///

@@ -10,7 +10,7 @@ use super::lock;
 use crate::credentials::{RegisteredServer, directory_name};
 use crate::folders::Folder;
 use crate::known_projects::KnownProjects;
-use larder_core::{ChunkId, Result, hex};
+use larder_core::{ChunkId, Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::Maintenance;
 use larder_store::log::LogDeps;
 use larder_system::data_directory::EARLIER_FOLDER;
@@ -26,6 +26,30 @@ pub struct WaitingPublication {
     pub local: PathBuf,
     /// The URL of the server.
     pub server: String,
+}
+
+impl WaitingPublication {
+    /// Returns true while the `larder publish` of an earlier release has the store open.
+    pub(crate) fn is_running(&self) -> bool {
+        lock(&self.dir).is_err_and(|error| error.kind() == ErrorKind::Conflict)
+    }
+}
+
+/// Checks that no earlier release is publishing the folder `local`. `data` is as for
+/// [`waiting_publications`].
+///
+/// # Errors
+/// `Conflict` if one is.
+pub fn check_publishing_has_ended(local: &Path, data: Option<&Path>) -> Result<()> {
+    let mut waiting = waiting_publications(data).into_iter();
+    if !waiting.any(|it| it.local == local && it.is_running()) {
+        return Ok(());
+    }
+    let message = format!(
+        "an earlier version of Larder is still publishing {}",
+        local.display()
+    );
+    Err(Error::conflict(message).with_hint("stop its `larder publish`, and try again"))
 }
 
 /// Returns the waiting stores in the default location, and in the data directory `data`.
