@@ -10,7 +10,8 @@ use larder_store::catalog::RecordTable;
 /// records.
 const FORMAT_GUARD: &str = "format";
 /// The format of the records. Format 1 had no guard, and kept users and devices in raw tables.
-const CURRENT_FORMAT: u64 = 2;
+/// Format 3 only adds optional fields, but some of them restrict access.
+const CURRENT_FORMAT: u64 = 3;
 
 /// Checks that no newer release has written the records in `home`, the catalog of the home project.
 /// Such records may restrict access in ways that this release would ignore. Only reads.
@@ -49,5 +50,10 @@ pub(crate) fn initialize(records: &Records) -> Result<()> {
         changes.put(&home, Precondition::Absent);
     }
     changes.set_count(&format, CURRENT_FORMAT);
-    records.commit(changes)
+
+    match records.commit(changes) {
+        // An upgraded server must start, or nobody could free space. Its next start tries again.
+        Err(error) if error.kind().is_full() && home.is_some() => Ok(()),
+        committed => committed,
+    }
 }

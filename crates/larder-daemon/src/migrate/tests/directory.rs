@@ -112,7 +112,7 @@ fn a_view_of_a_restore_point_shows_old_data_as_it_was() -> Result<()> {
 fn a_newer_directory_is_refused_and_stays_untouched() -> Result<()> {
     let data = released_drive("aa3fa2e3");
     let settings = settings(data.path())?;
-    fs::write(data.path().join("format"), "2\n").expect("the file is written");
+    fs::write(data.path().join("format"), "1000\n").expect("the file is written");
     let before = files(data.path());
 
     let config = BackupConfig::default();

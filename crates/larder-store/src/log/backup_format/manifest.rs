@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-const VERSION: u8 = 1;
+/// The format of the objects. Version 1 has the same layout, but holds older records.
+const VERSION: u8 = 2;
 /// The Zstandard compression level. See [`crate::log::codec`].
 const ZSTD_LEVEL: i32 = 1;
 
@@ -368,7 +369,7 @@ pub(crate) fn compress(plain: &[u8]) -> Vec<u8> {
 /// Like [`decode`], but for raw file content.
 pub(crate) fn decompress(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
     match bytes.split_first() {
-        Some((&VERSION, compressed)) => {
+        Some((1..=VERSION, compressed)) => {
             zstd::decode_all(compressed).map_err(|e| damaged_error(name).with_source(e))
         }
         _ => Err(Error::unsupported(

@@ -108,7 +108,7 @@ fn a_backup_with_short_markers_and_hints_is_restored_and_continued() {
 fn a_newer_backup_is_refused_and_untouched() {
     let (machine, _) = backed_up_machine();
     for name in [MARKER, HINT] {
-        rewrite(&machine, name, 2, |_| ());
+        rewrite(&machine, name, 200, |_| ());
     }
     let before = objects(&machine);
 
@@ -161,7 +161,7 @@ fn a_newer_store_is_refused_by_a_primary_a_standby_and_a_restore() {
 #[test]
 fn a_newer_backup_state_is_refused_and_untouched() {
     let (machine, _) = backed_up_machine();
-    let content = [2, 0, 0];
+    let content = [200, 0, 0];
     let state = [&content[..], &crc32c::crc32c(&content).to_le_bytes()].concat();
     fs::write(machine.folder.join("backup-state"), state).expect("the state is written");
     let before = (snapshot(&machine.folder), objects(&machine));
