@@ -1,16 +1,6 @@
 // The root component, which maps the route to a page.
 
-import {
-  ErrorBoundary,
-  Match,
-  Show,
-  Suspense,
-  Switch,
-  createEffect,
-  lazy,
-  onCleanup,
-  onMount,
-} from "solid-js";
+import { ErrorBoundary, Match, Show, Suspense, Switch, createEffect, lazy, onMount } from "solid-js";
 import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
 import { isGuest, route, navigate, folderUrl } from "./router";
@@ -26,11 +16,10 @@ import { ToastHost, attempt } from "./components/toasts";
 import { ErrorState } from "./components/states";
 import { LoginDialog, LoginPage } from "./session/login";
 import { showWelcome } from "./people/welcome";
-import { me, needsSetup } from "./session/session";
+import { loginReason, me, needsSetup } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
-import { watchLinks } from "./sharing/project-links";
+import { watchReaders } from "./sharing/readers";
 import { loadStars } from "./starred/stars";
-import { onEvents } from "./api/events";
 
 const EnrollmentPage = lazy(() => import("./session/enrollment"));
 const FirstPasswordPage = lazy(() => import("./session/first-password"));
@@ -60,7 +49,8 @@ export function App() {
   const isForGuests = isGuest() || route().segments[0] === "invite";
   if (!isForGuests) addEventListener("keydown", handleGlobalShortcut);
   return (
-    <>
+    // Nothing of an ended session stays in the document, not even behind a dialog.
+    <Show when={loginReason() !== "expired"} fallback={<LoginPage />}>
       <Switch>
         <Match when={isForGuests}>
           <GuestPage />
@@ -94,7 +84,7 @@ export function App() {
       <DialogHost />
       <MenuHost />
       <ToastHost />
-    </>
+    </Show>
   );
 }
 
@@ -102,9 +92,7 @@ function Page() {
   onMount(() => attempt(async () => (projects().length || (await loadProjects()), showWelcome())));
   onMount(() => attempt(async () => void (await Promise.all([loadStars(), loadPreferences()]))));
   onMount(() => attempt(recoverDrafts));
-  watchLinks();
-  // The server requests a reload when someone shares a project with the user, or changes the user's role.
-  onCleanup(onEvents((events) => events ?? loadProjects().catch(() => {})));
+  watchReaders();
   createEffect(() => {
     const firstProject = projects().find((project) => !project.private) ?? projects()[0];
     if (!isKnown() && firstProject) navigate(folderUrl(firstProject.name, ""), { replace: true });

@@ -11,7 +11,9 @@ import { toggleDetails } from "./details/visibility";
 import { trackDragEnd } from "./files/drag";
 import { startClock } from "./format";
 import { initI18n } from "./i18n/load";
-import { hasSession, loadSession, promptLogin } from "./session/session";
+import { resetTab } from "./session/log-out";
+import { checkSession, hasSession, loadSession, promptLogin } from "./session/session";
+import { listenToOtherTabs } from "./session/tabs";
 import { restorePreferences } from "./settings/preferences";
 import { installTrustedTypesPolicy } from "./trusted-types";
 // This font distinguishes l, I and 1, which matters in file names, links and passwords.
@@ -28,7 +30,8 @@ configureApi({
 });
 startRouter();
 startClock();
-watchNetwork();
+watchNetwork(checkSession);
+listenToOtherTabs((message) => (message === "logged-out" ? resetTab() : checkSession()));
 trackPointer();
 trackDragEnd();
 restorePreferences();

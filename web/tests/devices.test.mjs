@@ -83,6 +83,17 @@ test("a new computer appears automatically, and can exclude a folder", async ({
   expectNoFaults(page);
 });
 
+test("a pin that was not saved does not look saved", async ({ server, anna, openDevices }) => {
+  await server.send("POST", "/api/devices", { by: anna, body: { name: "Studio" } });
+  const page = await openDevices({ hasWorker: false });
+  await page.getByRole("link", { name: "Studio" }).click();
+  await page.route("**/rules", (route) => route.abort());
+  const choice = page.getByRole("combobox", { name: "home on this device" });
+  await choice.selectOption("Pinned");
+  await expect(page.getByText("Cannot reach the server.")).toBeVisible();
+  await expect(choice).toHaveValue("on-demand");
+});
+
 test("a device that is too old asks for an upgrade", async ({ server, anna, openDevices }) => {
   const added = await server.send("POST", "/api/devices", { by: anna, body: { name: "Old laptop" } });
   const headers = { Authorization: `Bearer ${(await added.json()).token}` };

@@ -8,7 +8,7 @@ import { test } from "./fixtures.mjs";
 test.use({ isFirstRun: true });
 
 test("an admin chooses a name and a password at the first login @gate", async ({ server, open, openAs }) => {
-  const page = await open("/", { hasEvents: false });
+  const page = await open("/");
   await expect(page.getByLabel("Password")).toBeVisible();
   await expectAccessible(page);
   await logIn(page, server.admin);
@@ -81,7 +81,7 @@ test("after a session expires, work resumes where it stopped @gate", async ({ se
   const page = await openAs(anna, "/", { hasWorker: false });
   const file = page.getByRole("link", { name: "a.txt", exact: true });
   await expect(file).toBeVisible();
-  // Revoke the session only now. Any earlier, a background request could open the dialog before the click.
+  // Revoke the session only now. Any earlier, a background request could show the login before the click.
   await routeFirst(page, "**/changes", async (route) => {
     await server.send("DELETE", "/api/auth/sessions", { by: anna });
     await route.continue();
@@ -89,11 +89,9 @@ test("after a session expires, work resumes where it stopped @gate", async ({ se
   await page.getByRole("row", { name: "a.txt" }).click({ position: { x: 300, y: 10 } });
   const [rejected] = await Promise.all([page.waitForResponse("**/changes"), page.keyboard.press("Delete")]);
   expect(rejected.status()).toBe(401);
-  const dialog = page.getByRole("dialog", { name: "Log in" });
-  await dialog.getByLabel("Password").fill(anna.password);
-  await dialog.getByRole("button", { name: "Log in" }).click();
-  await expect(file).toHaveCount(0);
+  await logIn(page, anna);
   await expect(page.getByText("Deleted “a.txt”")).toBeVisible();
+  await expect(page.getByRole("heading", { name: "Nothing here yet" })).toBeVisible();
 });
 
 test("Open in browser of a Nextcloud client leads to the file after a login", async ({ server, open }) => {

@@ -57,7 +57,7 @@ test("a passkey works for login until it is removed @gate", async ({ anna, withP
   await page.getByRole("button", { name: "Remove: Work" }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
   // This session was started with the passkey.
-  await page.getByRole("dialog", { name: "Log in" }).getByRole("button", { name: "Use a passkey" }).click();
+  await page.getByRole("button", { name: "Use a passkey" }).click();
   await expect(page.getByText("this passkey is not valid on this server")).toBeVisible();
 });
 

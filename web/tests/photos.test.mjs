@@ -148,6 +148,36 @@ test("one link shares photos with equal names from several projects", async ({
   expectNoFaults(page);
 });
 
+test("a shared photo shows its link, and leaves it when it is deleted", async ({
+  server,
+  anna,
+  open,
+  openAs,
+}) => {
+  const page = await openAs(anna, "/photos");
+  await expect(page.getByRole("option")).toHaveCount(5);
+  await shareAll(page, 5);
+  await button(page, "Add link").click();
+  await expect(page.getByRole("switch", { name: "Anyone with the link" })).toBeChecked();
+
+  await page.goto(`${server.url}/p/home/Trip`);
+  await expect(page.getByRole("link", { name: "2 members · 1 link" })).toBeVisible();
+  await tile(page, "d.jpg").click({ modifiers: ["Control"] });
+  await page.keyboard.press("s");
+  await expect(page.getByText("Off, but other links still work.")).toBeVisible();
+  await expect(page.getByText("Shows shared copies of photos")).toBeVisible();
+  await closeWithEscape(page);
+  await button(page, "Gallery").click();
+  await expect(page.getByRole("row", { name: "d.jpg" }).getByRole("img", { name: "Link" })).toBeVisible();
+
+  await server.send("DELETE", "/dav/home/Trip/d.jpg");
+  await page.getByRole("link", { name: "Links I shared" }).click();
+  await expect(page.getByText("1 photo is no longer shown")).toBeVisible();
+  const guest = await open((await server.json("/api/shares", anna)).items[0].link);
+  await expect(tile(guest, "c.jpg")).toBeVisible();
+  await expect(tile(guest, "d.jpg")).toHaveCount(0);
+});
+
 test("sharing photos leaves nothing behind if it fails or is canceled", async ({ server, anna, openAs }) => {
   const page = await openAs(anna, "/photos", { hasWorker: false });
   async function expectNothingLeft() {

@@ -209,6 +209,24 @@ test("a move to another project says who is affected, and its undo brings back a
   expectNoFaults(page);
 });
 
+test("a move says whether the other members can still restore the file", async ({ server, anna, openAs }) => {
+  await server.send("PUT", "/dav/home/letter.txt", { by: anna, body: "mine" });
+  await server.put("minutes.txt");
+  const page = await openAs(anna, "/p/home");
+  async function move(name, warning, result) {
+    await row(page, name).dragTo(link(page, "private"));
+    await expect(page.getByRole("dialog").getByRole("listitem")).toContainText(warning);
+    await button(page.getByRole("dialog"), "Move").click();
+    await expect(page.getByText(result)).toBeVisible();
+    await expect(row(page, name)).toHaveCount(0);
+  }
+
+  await move("letter.txt", "they cannot restore anything", /^Moved to “private”$/);
+  await move("minutes.txt", "They can still restore", "Members of “home” can still restore");
+  const { items } = await server.json("/api/projects/home/trash");
+  expect(items.map(({ path }) => path)).toEqual(["minutes.txt"]);
+});
+
 test("a canceled move can be pasted again, and its undo reports the changes that stay", async ({
   server,
   anna,

@@ -136,6 +136,27 @@ test("each hour of the week can have its own speed limit", async ({ server, open
   expectNoFaults(page);
 });
 
+test("settings that were not saved go back to their real values", async ({ server, openSettings }) => {
+  const page = await openSettings(await server.addUser("ben"), { hasWorker: false });
+  const limit = page.getByLabel("Download limit");
+  await expect(limit).toBeVisible();
+  await page.route(/\/api\/me\/(settings|limits)$/, (route) => route.abort());
+  async function fail(change) {
+    await change();
+    await expect(page.getByText("Cannot reach the server.")).toBeVisible();
+    await page.getByRole("button", { name: "Close" }).click();
+  }
+
+  await fail(() => page.getByLabel("Theme").selectOption("dark"));
+  await expect(page.getByLabel("Theme")).toHaveValue("system");
+  const keys = page.getByRole("switch", { name: "Single-key shortcuts" });
+  await fail(() => keys.click());
+  await expect(keys).toBeChecked();
+  await fail(() => limit.fill("2").then(() => limit.blur()));
+  await expect(limit).toHaveValue("");
+  await expect(page.getByRole("gridcell", { selected: true })).toHaveCount(0);
+});
+
 test("theme, language and shortcut settings follow a user to another browser", async ({
   server,
   openAs,

@@ -263,7 +263,8 @@ test("the link to a deleted file can be revoked", async ({ server, openAs }) => 
   await server.send("POST", "/api/projects/home/shares", { by, body: { path: "draft.txt" } });
   await server.send("DELETE", "/dav/home/draft.txt");
   const page = await openAs(by, "/links");
-  await expect(page.getByText("Deleted item from home")).toBeVisible();
+  await expect(page.getByText("draft.txt from home")).toBeVisible();
+  await expect(page.getByText("This link has ended, because its item was deleted")).toBeVisible();
   await page.getByRole("button", { name: "Remove" }).click();
   await expect(page.getByText("No links yet")).toBeVisible();
   await expect.poll(async () => (await server.json("/api/shares", by)).items).toEqual([]);

@@ -3,7 +3,7 @@
 import { readFile } from "node:fs/promises";
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
-import { logIn, routeFirst } from "./browser.mjs";
+import { holdRequests, logIn, routeFirst } from "./browser.mjs";
 import { test as base } from "./fixtures.mjs";
 
 const test = base.extend({
@@ -118,7 +118,7 @@ test("edits survive losing the connection, a response, the session or the page",
   await expect.poll(() => server.text("diary.txt")).toBe("012");
   await expectSaved(page);
 
-  // The session expires during the save. Any earlier, and the login dialog could appear before the typing.
+  // The session expires during the save. Any earlier, and the login page could appear before the typing.
   await routeFirst(page, "**/api/tus*", async (route) => {
     await context.clearCookies();
     const headers = { ...route.request().headers(), cookie: "" };
@@ -128,7 +128,7 @@ test("edits survive losing the connection, a response, the session or the page",
   await page.getByLabel("Password").fill(ben.password);
   await page.getByRole("button", { name: "Log in" }).click();
   await expect.poll(() => server.text("diary.txt")).toBe("0123");
-  await expectSaved(page);
+  await expect(page.field).toHaveValue("0123");
 
   await context.setOffline(true);
   await append(page, "4");
@@ -146,6 +146,39 @@ test("edits survive losing the connection, a response, the session or the page",
   await expect.poll(() => server.text("diary (2).txt")).toBeUndefined();
   // The save whose response was lost is retried, and rejected.
   expectNoFaults(page, { except: /net::ERR_|status of (401|412)/ });
+});
+
+test("unsaved text follows its file, and not the file's old path", async ({ server, anna, openEditor }) => {
+  await server.put("letter.txt", "Dear");
+  await server.send("MKCOL", "/dav/home/Mail");
+  const page = await openEditor(anna, "letter.txt", { hasWorker: false });
+  const release = await holdRequests(page, "**/entries/lookup");
+  await append(page, " doctor");
+  await server.change([{ op: "rename", path: "letter.txt", to: "Mail/sent.txt" }]);
+  await server.put("letter.txt", "Dear");
+  release();
+
+  await expect.poll(() => server.text("Mail/sent.txt")).toBe("Dear doctor");
+  expect(await server.text("letter.txt")).toBe("Dear");
+  expect(await server.text("letter (2).txt")).toBeUndefined();
+});
+
+test("unsaved text whose file has left the project is saved where only its author can read it", async ({
+  server,
+  anna,
+  openEditor,
+}) => {
+  await server.put("letter.txt", "Dear");
+  const page = await openEditor(anna, "letter.txt", { hasWorker: false });
+  const release = await holdRequests(page, "**/entries/lookup");
+  await append(page, " doctor");
+  await server.change([{ op: "rename", path: "letter.txt", to: "letter.txt", to_project: "private" }], anna);
+  release();
+
+  await expect(page.getByText("Your text is in “letter (2).txt” in private")).toBeVisible();
+  await expect(page.getByRole("textbox", { name: "letter (2).txt" })).toHaveValue("Dear doctor");
+  await expect(page).toHaveURL(/\/p\/private\?open=/);
+  expect((await server.json("/api/projects/home/entries")).items).toEqual([]);
 });
 
 test("text that the server rejects can be downloaded", async ({ server, openEditor }) => {

@@ -211,7 +211,7 @@ test("uploads survive a reload, an expired session and a lost connection", async
   await expect.poll(() => Math.max(...offsets()), "the upload resumes where it stopped").toBeGreaterThan(0);
   await page.getByRole("button", { name: "Pause" }).click();
   await expect(panel(page).getByText("Paused")).toBeVisible();
-  // Revoke the session only after the click, or a background request could open the dialog over the button.
+  // Revoke the session only after the click, or a background request could replace the page with the login.
   let revoked;
   async function revokeAndReset(route) {
     await (revoked ??= server.send("DELETE", "/api/auth/sessions", { by: anna }));
@@ -219,9 +219,7 @@ test("uploads survive a reload, an expired session and a lost connection", async
   }
   await routeFirst(page, "**/api/tus/**", revokeAndReset, 2);
   await page.getByRole("button", { name: "Resume" }).click();
-  const again = page.getByRole("dialog", { name: "Log in" });
-  await again.getByLabel("Password").fill(anna.password);
-  await again.getByRole("button", { name: "Log in" }).click();
+  await logIn(page, anna);
   await isBeyond(0.5);
 
   await unthrottle();
@@ -249,12 +247,11 @@ test("a session that expires during an upload does not trigger the browser's log
   await page.waitForFunction(() => document.querySelector(".panel li progress")?.value > 0);
   await server.send("DELETE", "/api/auth/sessions", { by: anna });
   await unthrottle();
-  const again = page.getByRole("dialog", { name: "Log in" });
-  await again.getByLabel("Password").fill(anna.password);
+  await page.getByLabel("Password").fill(anna.password);
   await page.evaluate(
     () => new Promise((onerror) => Object.assign(new Image(), { onerror, src: "/api/me" })),
   );
-  await again.getByRole("button", { name: "Log in" }).click();
+  await page.getByRole("button", { name: "Log in" }).click();
   await expectUploadPanel(page, { title: "Added 1 file" });
   await expectUploaded("Talk");
   expect([...new Set(challenges)]).toEqual(['Session realm="Larder"']);

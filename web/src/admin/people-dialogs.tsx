@@ -135,7 +135,7 @@ export function ResetPasswordDialog(props: DialogProps & { user: User }) {
         <Form submitLabel={texts().create} onSubmit={reset}>
           <p>{texts().newNote}</p>
           <label class="row">
-            <input type="checkbox" name="devices" />
+            <input type="checkbox" name="devices" checked />
             {texts().devices}
           </label>
         </Form>

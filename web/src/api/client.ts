@@ -31,10 +31,16 @@ export interface ApiHooks {
 
 let hooks: ApiHooks;
 let csrfToken = "";
+let checkLink: (() => Promise<unknown>) | undefined;
 
 /** Must be called before the first request. */
 export function configureApi(apiHooks: ApiHooks) {
   hooks = apiHooks;
+}
+
+/** Sets the function that runs when a guest's request fails in a way that an ended link would explain. */
+export function setLinkCheck(check: () => Promise<unknown>) {
+  checkLink = check;
 }
 
 export function setCsrfToken(token: string | null) {
@@ -162,6 +168,8 @@ async function send(method: string, url: string, request: Request): Promise<Resp
     await hooks.promptLogin("expired");
     return send(method, url, request);
   }
+  if ([401, 403, 404].includes(response.status) && !request.skipLoginPrompt)
+    await checkLink?.().catch(() => {});
   if (!response.ok) {
     const problem = await readProblem(response);
     if (problem.code !== "recent-login-required") throw problem;

@@ -5,9 +5,9 @@ import { createSignal } from "solid-js";
 import { basePath } from "../router";
 import type { Entry } from "./types";
 
-/** Something that happened to a file or folder. */
+/** Something that happened to a file or folder, or a change of who can read a project. */
 export interface FileEvent {
-  type: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | string;
+  type: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | "readers_changed" | string;
   /** The project ID. */
   project: string;
   path: string | null;
@@ -34,9 +34,15 @@ let mayHaveMissedEvents = false;
 
 let socket: WebSocket | undefined;
 let retryDelay = MIN_RETRY_MS;
+let retryTimer: number | undefined;
+let onRefused: () => void;
 
-/** Reacts immediately when the browser goes offline or comes back online. */
-export function watchNetwork() {
+/**
+ * Reacts immediately when the browser goes offline or comes back online. Calls `checkSession` whenever a
+ * reachable server closes or refuses the socket, which it does when the session has ended.
+ */
+export function watchNetwork(checkSession: () => void) {
+  onRefused = checkSession;
   addEventListener("offline", checkConnection);
   addEventListener("online", () => retryDelay > MIN_RETRY_MS && open());
 }
@@ -73,10 +79,11 @@ function open(): WebSocket {
     const message = JSON.parse(data);
     notify(message.resync ? null : message.events);
   };
-  opened.onclose = () => {
+  opened.onclose = async () => {
     if (socket !== opened) return;
     reconnectLater();
-    void checkConnection();
+    await checkConnection();
+    if (isOnline()) onRefused();
   };
   return opened;
 }
@@ -93,9 +100,7 @@ export async function checkConnection() {
 
 function reconnectLater() {
   disconnect();
-  isLive = false;
-  mayHaveMissedEvents = true;
-  setTimeout(open, retryDelay * (0.5 + Math.random() / 2));
+  retryTimer = window.setTimeout(open, retryDelay * (0.5 + Math.random() / 2));
   retryDelay = Math.min(retryDelay * 2, MAX_RETRY_MS);
 }
 
@@ -111,6 +116,10 @@ export function refreshNow() {
 
 /** Closes the socket without reconnecting. */
 export function disconnect() {
+  clearTimeout(retryTimer);
+  isLive = false;
+  mayHaveMissedEvents = true;
+
   const previous = socket;
   socket = undefined;
   previous?.close();

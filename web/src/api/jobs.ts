@@ -1,14 +1,14 @@
 // Waits for a long-running request that the server executes as a job, with progress and a cancel button.
 
 import { attempt, hideProgress, showProgress } from "../components/toasts";
-import { coreTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { api, Problem } from "./client";
 import { refreshNow } from "./events";
 import type { Schemas } from "./types";
 
 type Job = Schemas["JobState"];
 
-const texts = () => coreTexts().jobs.progress;
+const texts = () => featureTexts().jobs.progress;
 
 const POLL_INTERVAL_MS = 300;
 

@@ -19,6 +19,9 @@ export type Project = Schemas["Project"];
 export type Link = Schemas["Share"];
 export type Member = Schemas["Member"];
 export type Role = Member["role"];
+/** Who can read a file or folder: the members, open invitations and working links that reach it. */
+export type Readers = Schemas["Readers"];
+export type Invite = Schemas["Invite"];
 /** How a move to another project changes who can read the files. */
 export type MoveEffects = Schemas["MoveEffects"];
 

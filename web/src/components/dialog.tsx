@@ -30,8 +30,6 @@ interface DialogProps {
   title: string;
   children: JSX.Element;
   onClose?: () => void;
-  /** True if the user must respond and cannot dismiss the dialog. */
-  isRequired?: boolean;
   isWide?: boolean;
   /** Shows the title only to screen readers, for content that starts with an input. */
   hideTitle?: boolean;
@@ -42,7 +40,7 @@ export function Dialog(props: DialogProps) {
   onMount(() => dialog.showModal());
 
   function onClick(event: MouseEvent) {
-    if (event.target === dialog && !props.isRequired) dialog.close();
+    if (event.target === dialog) dialog.close();
   }
 
   return (
@@ -52,7 +50,6 @@ export function Dialog(props: DialogProps) {
       classList={{ big: props.isWide, bare: props.hideTitle }}
       aria-label={props.title}
       onMouseDown={onClick}
-      onCancel={(event) => props.isRequired && event.preventDefault()}
       onClose={() => props.onClose?.()}
       onKeyDown={(event) => event.stopPropagation()}
     >
@@ -60,11 +57,9 @@ export function Dialog(props: DialogProps) {
         <Show when={!props.hideTitle}>
           <div class="row">
             <h2 class="grow truncate">{displayName(props.title)}</h2>
-            {!props.isRequired && (
-              <button class="btn icon" aria-label={texts().close} onClick={() => dialog.close()}>
-                <Icon name="close" />
-              </button>
-            )}
+            <button class="btn icon" aria-label={texts().close} onClick={() => dialog.close()}>
+              <Icon name="close" />
+            </button>
           </div>
         </Show>
         {props.children}

@@ -33,8 +33,8 @@ export async function renameToken(token: Token, name: string) {
 }
 
 /** Revokes a device or an app password. */
-export async function removeToken(token: Token) {
-  await api.delete("/api/tokens/{id}", { params: { id: token.id } });
+export async function removeToken(token: Token, keepsLinks: boolean) {
+  await api.delete("/api/tokens/{id}", { params: { id: token.id }, query: { keep_links: keepsLinks } });
   await loadTokens();
 }
 

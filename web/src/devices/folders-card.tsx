@@ -9,7 +9,7 @@ import { projects } from "../layout/projects";
 import { Card } from "../components/card";
 import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
-import { attempt, showToast } from "../components/toasts";
+import { showError, showToast } from "../components/toasts";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n/features";
 
@@ -134,7 +134,7 @@ function FolderRow(props: FolderRowProps) {
             label={texts().choice(props.folder.name)}
             value={props.folder.placement}
             options={PLACEMENTS.map((placement) => [placement, texts()[placement]] as const)}
-            onChange={(placement) => attempt(() => choose(placement))}
+            onChange={(placement) => choose(placement).catch(showError)}
           />
         </span>
       </li>

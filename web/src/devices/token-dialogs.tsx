@@ -6,6 +6,7 @@ import { Field } from "../components/field";
 import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
+import { EndLinksField, keepsLinks } from "../sharing/end-links-field";
 import { removeToken, renameToken } from "./devices";
 
 const texts = () => featureTexts().devices.tokenDialogs;
@@ -29,8 +30,8 @@ export function openRenameDialog(token: Token) {
 /** Asks for confirmation, because revoking is irreversible. Calls `onRemoved` afterward. */
 export function openRemoveDialog(token: Token, onRemoved?: () => void) {
   openDialog((close) => {
-    async function submit() {
-      await removeToken(token);
+    async function submit(field: (name: string) => string) {
+      await removeToken(token, keepsLinks(field, token.links));
       close();
       showToast(texts().removed(token.name));
       onRemoved?.();
@@ -39,6 +40,7 @@ export function openRemoveDialog(token: Token, onRemoved?: () => void) {
       <Dialog title={texts().remove(token.name)} onClose={close}>
         <Form submitLabel={texts().confirmRemove} onSubmit={submit}>
           <p>{texts()[token.kind]}</p>
+          <EndLinksField count={token.links} />
         </Form>
       </Dialog>
     );

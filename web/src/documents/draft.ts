@@ -1,5 +1,8 @@
 // Unsaved edits to a file. A draft stays in localStorage until the server has it, so it survives a reload or
 // an expired session. It overwrites only content that the user has seen, and is otherwise saved as a copy.
+//
+// A draft follows its file by ID. If the file has left its project, the old place may have readers for whom the
+// text was not meant, so the copy goes to the user's private project.
 
 import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
@@ -8,14 +11,17 @@ import { Problem, fetchContent, api } from "../api/client";
 import { refresh } from "../api/events";
 import type { Entry } from "../api/types";
 import { applyChanges } from "../files/apply-changes";
+import { formatLocation } from "../files/locations";
 import { nameOf } from "../files/paths";
 import { confirm } from "../components/confirm";
 import { showToast } from "../components/toasts";
+import { loadProjects, privateProject } from "../layout/projects";
 import { me } from "../session/session";
+import { fetchReaders } from "../sharing/readers";
 import { withRetry } from "../uploads/retry";
 import { uploadFile } from "../uploads/tus";
 import { featureTexts } from "../i18n/features";
-import { draftKeys, draftPrefix } from "./stored-drafts";
+import { draftKeys, draftPrefix, readDraft, unsavedDrafts, type StoredDraft } from "./stored-drafts";
 
 const texts = () => featureTexts().documents.draft;
 
@@ -26,24 +32,8 @@ const AUTOSAVE_DELAY_MS = 2000;
  */
 const LOCK_RENEWAL_MS = 60_000;
 
-/** The record in localStorage. */
-export interface StoredDraft {
-  project: string;
-  path: string;
-  /**
-   * Hashes of the content that the draft may overwrite: the content that the user has seen, and the content
-   * of any save that may have succeeded.
-   */
-  replaces: string[];
-  /** The new content of the file. Absent once the server has it. */
-  content?: string;
-}
-
-/** This page's unsaved drafts. */
-const unsaved = new Set<Draft>();
-
 function warnIfUnsaved(event: BeforeUnloadEvent) {
-  if (unsaved.size > 0) event.preventDefault();
+  if (unsavedDrafts.size > 0) event.preventDefault();
 }
 
 export function hashOf(bytes: Uint8Array): string {
@@ -52,9 +42,22 @@ export function hashOf(bytes: Uint8Array): string {
 
 /** Saves the drafts that earlier page loads left behind. */
 export function saveStoredDrafts() {
+  const ownKeys = new Set(unsavedDrafts.values());
   for (const key of draftKeys()) {
-    void createDraft(JSON.parse(localStorage.getItem(key)!), undefined, key).close();
+    if (!ownKeys.has(key)) void createDraft(readDraft(key), undefined, key).close();
   }
+}
+
+/** Returns the ID of the private project. Throws if someone else could read a new file at its top. */
+async function findPrivatePlace(): Promise<string> {
+  await loadProjects();
+  const project = privateProject()?.id;
+  if (!project) throw new Error(texts().gone);
+
+  const { links, invites } = await fetchReaders(project, "");
+  const hasLink = links.some(({ reach, kind }) => reach === "item" && kind !== "upload");
+  if (hasLink || invites.length > 0) throw new Error(texts().gone);
+  return project;
 }
 
 export interface Draft {
@@ -65,8 +68,8 @@ export interface Draft {
    * choice.
    */
   lockHolder: () => string | undefined;
-  /** Records the hash of the file's current content. Returns false if unsaved edits must be kept instead. */
-  acceptRemote(hash: string): boolean;
+  /** Records which file and content the user sees. Returns false if unsaved edits must be kept instead. */
+  acceptRemote(id: string, hash: string): boolean;
   edit(content: string): void;
   /** Saves the draft under another name. */
   saveAsCopy(): Promise<void>;
@@ -77,23 +80,24 @@ export interface Draft {
 }
 
 /**
- * Starts a draft. If it is saved as a copy, `onCopied` receives the copy's name and the draft is finished.
+ * Starts a draft. If it is saved as a copy, `onCopied` receives the copy's place and the draft is finished.
  */
 export function createDraft(
   data: StoredDraft,
-  onCopied?: (name: string) => void,
+  onCopied?: (copy: { project: string; path: string }) => void,
   key = draftPrefix() + Math.random(),
 ): Draft {
   const [state, setState] = createSignal<"unsaved" | "saved">();
   const [lockHolder, setLockHolder] = createSignal<string>();
-  // This is a function because the path changes when the draft is saved as a copy.
+  // This is a function because the file can move, and the draft can be saved as a copy.
   const params = () => ({ project: data.project, path: data.path });
   // Adding the same listener again has no effect.
   addEventListener("beforeunload", warnIfUnsaved);
   let lockedAt = 0;
   let timer: number | undefined;
   let isClosed = false;
-  let isCopy = false;
+  /** Set from the creation of a copy until it has the text. Says where the text went, and why. */
+  let copyNotice: string | undefined;
   let pending = Promise.resolve();
   /** The last value this draft saw under its localStorage key. */
   let stored = localStorage.getItem(key);
@@ -108,10 +112,10 @@ export function createDraft(
     if (localStorage.getItem(key) !== stored) key = draftPrefix() + Math.random();
     stored = null;
     if (content === undefined) {
-      unsaved.delete(draft);
+      unsavedDrafts.delete(data);
       return localStorage.removeItem(key);
     }
-    unsaved.add(draft);
+    unsavedDrafts.set(data, key);
     try {
       localStorage.setItem(key, JSON.stringify(data));
     } catch {
@@ -120,21 +124,34 @@ export function createDraft(
     stored = localStorage.getItem(key);
   }
 
+  /** Updates the path of the file. Returns false if the file is no longer in its project. */
+  async function locate(): Promise<boolean> {
+    if (!data.id) return false;
+    const request = { params: { project: data.project }, body: { ids: [data.id] } };
+    const [entry] = (await api.post("/api/projects/{project}/entries/lookup", request)).items;
+    if (entry) data.path = entry.path;
+    return Boolean(entry);
+  }
+
   /** Locks the file and returns it, or `undefined` if it is gone or someone else holds the lock. */
   async function lock(): Promise<Entry | undefined> {
+    if (!(await locate())) return void setLockHolder(undefined);
     try {
       const entry = await api.put("/api/projects/{project}/locks/{path}", { params: params() });
       lockedAt = Date.now();
       setLockHolder(undefined);
-      return entry;
+      if (entry.id === data.id) return entry;
+      await unlock();
     } catch (error) {
       const { status } = error as Problem;
-      if (status !== 404 && status !== 423) throw error;
-      const user =
-        status === 423 &&
-        (await api.get("/api/projects/{project}/files/{path}", { params: params() })).locked_by;
-      setLockHolder(user === false ? undefined : user && user !== me()?.user ? user : "");
+      if (status === 423) {
+        const user = (await api.get("/api/projects/{project}/files/{path}", { params: params() })).locked_by;
+        return void setLockHolder(user && user !== me()?.user ? user : "");
+      }
+      if (status !== 404) throw error;
     }
+    // The file has moved since it was located. This error is retried.
+    throw Problem.from(503);
   }
 
   async function save(): Promise<void> {
@@ -169,19 +186,27 @@ export function createDraft(
     persist(undefined);
     setState("saved");
     refresh();
-    if (!isCopy) return;
-    isCopy = false;
+    if (!copyNotice) return;
+    showToast(copyNotice);
+    copyNotice = undefined;
     // Switch to the copy only now, so that no keystrokes are lost.
-    if (!isClosed) onCopied?.(nameOf(path));
-    showToast(texts().copied(nameOf(path)));
+    if (!isClosed) onCopied?.({ project, path });
   }
 
   async function saveCopy() {
+    const isGone = !(await locate());
     await unlock();
-    const add = { op: "add", path: data.path, content: "", on_conflict: "keep_both", parents: true } as const;
-    const [created] = await applyChanges(data.project, [add]);
-    Object.assign(data, { path: created!.path, replaces: [hashOf(new Uint8Array())] });
-    isCopy = true;
+
+    const project = isGone ? await findPrivatePlace() : data.project;
+    const wanted = isGone ? nameOf(data.path) : data.path;
+    const [created] = await applyChanges(project, [
+      { op: "add", path: wanted, content: "", on_conflict: "keep_both" },
+    ]);
+    const path = created!.path!;
+    Object.assign(data, { project, id: created!.id, path, replaces: [hashOf(new Uint8Array())] });
+    copyNotice = isGone
+      ? texts().rescued(nameOf(path), formatLocation({ project, path }))
+      : texts().copied(nameOf(path));
     await save();
   }
 
@@ -209,8 +234,8 @@ export function createDraft(
   const draft: Draft = {
     state,
     lockHolder,
-    acceptRemote(hash) {
-      if (data.content === undefined) data.replaces = [hash];
+    acceptRemote(id, hash) {
+      if (data.content === undefined) Object.assign(data, { id, replaces: [hash] });
       return data.content === undefined;
     },
     edit(content) {

@@ -12,11 +12,13 @@ import {
   untrack,
   type JSX,
 } from "solid-js";
+import { folderUrl, navigate } from "../router";
 import { fetchContent } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
-import { displayName } from "../files/paths";
+import { displayName, localId, nameOf, parentOf } from "../files/paths";
 import { showError, showToast } from "../components/toasts";
+import { findProject } from "../layout/projects";
 import { me } from "../session/session";
 import { openFile } from "../viewer/open-file";
 import { featureTexts } from "../i18n/features";
@@ -52,16 +54,18 @@ export default function Text(props: TextProps) {
   /** `null` for a binary file. */
   const [plain, setPlain] = createSignal<PlainText | null>();
   const [loadError, setLoadError] = createSignal<string>();
-  const draft = createDraft({ project, path, replaces: [] }, openFile);
+  const draft = createDraft({ project, path, replaces: [] }, openCopy);
   const canEdit = () => props.canWrite && Boolean(plain()?.serialize);
   let generation = 0;
   let textarea: HTMLTextAreaElement | undefined;
 
   async function load() {
     const current = ++generation;
+    const id = localId(props.file);
     try {
       const bytes = await fetchContent(project, path, { at });
-      if (current === generation && draft.acceptRemote(hashOf(bytes))) setPlain(decodeText(bytes) ?? null);
+      if (current === generation && draft.acceptRemote(id, hashOf(bytes)))
+        setPlain(decodeText(bytes) ?? null);
     } catch (error) {
       if (plain() === undefined) setLoadError((error as Error).message);
       else showError(error);
@@ -71,6 +75,13 @@ export default function Text(props: TextProps) {
   onCleanup(draft.close);
   // Preload the upload client, which cannot be fetched once the connection is lost.
   if (untrack(() => props.canWrite)) import("tus-js-client").catch(() => {});
+
+  function openCopy(copy: { project: string; path: string }) {
+    const isBeside = copy.project === project && parentOf(copy.path) === parentOf(path);
+    const folder = folderUrl(findProject(copy.project)?.name ?? copy.project, parentOf(copy.path));
+    if (isBeside) openFile(nameOf(copy.path));
+    else navigate(`${folder}?open=${encodeURIComponent(nameOf(copy.path))}`, { replace: true });
+  }
 
   function onEdit(text: string) {
     // Ignore any load in flight, because it predates this edit.

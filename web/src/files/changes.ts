@@ -54,7 +54,7 @@ export async function remove(currentProject: string, entries: Entry[]) {
 
 /**
  * Moves or copies entries into a folder. If a name is taken there, both files are kept. Returns false if the
- * user cancels a move to another project.
+ * user cancels a move that would change who can read them.
  */
 export async function moveOrCopy(
   op: "rename" | "copy",
@@ -68,16 +68,17 @@ export async function moveOrCopy(
   if (affected.length === 0) return true;
 
   const leavesProject = (project: string) => op === "rename" && project !== target.project;
-  if (affected.some((entry) => leavesProject(projectOf(entry, currentProject)))) {
-    const { confirmMove } = await projectMoves();
-    if (!(await confirmMove(currentProject, affected, target))) return false;
-  }
+  const describeMove =
+    op === "rename" && (await (await projectMoves()).confirmMove(currentProject, affected, target));
+  if (describeMove === undefined) return false;
 
+  const resultsByProject = new Map<string, Result[]>();
   const undo = await forEachProject(currentProject, affected, async (project, group) => {
     const results = await applyChanges(
       project,
       group.map((entry) => moveOrCopyChange(op, entry.path, project, target)),
     );
+    resultsByProject.set(project, results);
     if (leavesProject(project)) {
       const paths = results.map((result) => result.path!);
       return async () => (await projectMoves()).undoMoves(target.project, paths);
@@ -89,7 +90,9 @@ export async function moveOrCopy(
     });
     return () => applyChanges(target.project, undoChanges).then(() => {});
   });
-  showToast(op === "copy" ? texts().copied(target.name) : texts().moved(target.name), undo);
+  const notice = describeMove && describeMove(resultsByProject);
+  const done = op === "copy" ? texts().copied(target.name) : texts().moved(target.name);
+  showToast(notice ? `${done}. ${notice}` : done, undo);
   return true;
 }
 

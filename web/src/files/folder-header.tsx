@@ -1,6 +1,6 @@
-// A folder's breadcrumbs, name and totals, and the commands that apply to the whole folder.
+// A folder's breadcrumbs, name, totals and readers, and the commands that apply to the whole folder.
 
-import { Show, createEffect } from "solid-js";
+import { Show, createEffect, lazy } from "solid-js";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import { formatSize } from "../format";
 import { Icon } from "../components/icon";
@@ -14,7 +14,8 @@ import type { Selection } from "./selection";
 import { createTotalSize } from "./total-size";
 import { personName } from "../people/names";
 import { findProject } from "../layout/projects";
-import { pageUrl } from "../router";
+
+const Audience = lazy(() => import("../sharing/audience"));
 
 const texts = () => coreTexts().files.folderHeader;
 
@@ -32,6 +33,7 @@ export function FolderHeader(props: FolderHeaderProps) {
   const latestChange = () => [...props.folder.recentChanges().values()].findLast(({ who }) => who);
   const bytes = createTotalSize(() => props.folder.params());
   const name = () => folderName(props.project, props.folder.params().path);
+  const isListed = () => props.folder.total() !== undefined && !props.folder.problem();
   createEffect(() => (document.title = `${name()} · Larder`));
 
   return (
@@ -103,14 +105,8 @@ export function FolderHeader(props: FolderHeaderProps) {
       <p class="small muted row wrap">
         <Show when={props.folder.total() !== undefined}>{texts().items(props.folder.total()!)}</Show>
         <Show when={bytes()}>{(bytes) => <>{` · ${formatSize(bytes())}`}</>}</Show>
-        <Show when={!props.folder.params().path && findProject(props.project)}>
-          {(project) => (
-            <a class="link row" href={pageUrl("projects", project().id)}>
-              <Icon name={project().private ? "lock" : "people"} small />
-              {texts().members(project().members)}
-              {project().role === "owner" && ` · ${texts().manage}`}
-            </a>
-          )}
+        <Show when={isListed() && findProject(props.project)}>
+          {(project) => <Audience project={project()} path={props.folder.params().path} />}
         </Show>
         <Show when={findProject(props.project)?.in_place}>
           <span class="tag">{texts().inPlace}</span>

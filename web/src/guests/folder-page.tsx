@@ -8,6 +8,7 @@ import type { Entry } from "../api/types";
 import { Icon } from "../components/icon";
 import { openMenu } from "../components/menu";
 import { EmptyState, ErrorState, Skeleton } from "../components/states";
+import { attempt } from "../components/toasts";
 import type { ListHandle } from "../components/virtual-list";
 import { createCommands } from "../files/commands";
 import { createDrag } from "../files/drag";
@@ -23,6 +24,7 @@ import { Gallery } from "../photos/gallery";
 import { openFile, openFileName } from "../viewer/open-file";
 import { Viewer } from "../viewer/viewer";
 import { WidePage, describeLink, token, type GuestLink } from "./layout";
+import { download } from "./link";
 import { featureTexts } from "../i18n/features";
 import { GuestUploads, addFiles } from "./uploads";
 
@@ -53,7 +55,14 @@ export function FolderPage(props: { link: GuestLink }) {
   view.detectPhotos(folder);
   const selection = createSelection(folder);
   const commands = {
-    ...createCommands({ folder, selection, open, download, canWrite: () => false, rename() {} }),
+    ...createCommands({
+      folder,
+      selection,
+      open,
+      download: downloadEntries,
+      canWrite: () => false,
+      rename() {},
+    }),
     openHistory() {},
   };
   let listHandle: ListHandle | undefined;
@@ -80,17 +89,17 @@ export function FolderPage(props: { link: GuestLink }) {
   function open(entry: Entry) {
     if (entry.type === "folder") navigate(folderUrl(token(), entry.path));
     else if (hasPreviews()) openFile(entry.name);
-    else save(contentUrl(token(), entry.path));
+    else attempt(() => download(contentUrl(token(), entry.path)));
   }
 
-  async function download(_: string, entries: Entry[]) {
+  async function downloadEntries(_: string, entries: Entry[]) {
     if (entries.length === 1 && entries[0]!.type !== "folder")
-      return save(contentUrl(token(), entries[0]!.path));
-    if (entries.length === folder.total()) return save(zipUrl());
+      return download(contentUrl(token(), entries[0]!.path));
+    if (entries.length === folder.total()) return download(zipUrl());
     if (props.link.downloads) throw new Error(texts().noSelection);
     const url = `${zipUrl()}=${entries.map((entry) => encodeSegment(entry.name)).join("/")}`;
     if (url.length > MAX_URL_LENGTH) throw new Error(texts().tooMany);
-    save(url);
+    await download(url);
   }
 
   function scrollTo(index: number) {
@@ -154,16 +163,10 @@ export function FolderPage(props: { link: GuestLink }) {
       <SelectionBar selection={selection} commands={commands} />
       <Switch fallback={<FileList {...listProps} total={folder.total() ?? 0} />}>
         <Match when={folder.problem()?.status === 404}>
-          <EmptyState title={texts().gone} text={texts().goneHint} />
+          <EmptyState title={coreTexts().files.page.missing} text={coreTexts().files.page.missingHint} />
         </Match>
         <Match when={folder.problem()}>
-          {/* Reloading the whole page also asks for the password again, if it has changed. */}
-          {(problem) => (
-            <ErrorState
-              problem={problem()}
-              onRetry={() => (problem().retryAfterMs ? folder.reload() : location.reload())}
-            />
-          )}
+          {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}
         </Match>
         <Match when={folder.total() === undefined}>
           <Skeleton />
@@ -183,8 +186,4 @@ export function FolderPage(props: { link: GuestLink }) {
       </Show>
     </WidePage>
   );
-}
-
-function save(url: string) {
-  Object.assign(document.createElement("a"), { href: url, download: "" }).click();
 }

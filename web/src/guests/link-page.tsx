@@ -1,42 +1,40 @@
 // A share link. Asks for its password if necessary, and then shows a folder, a file or the upload page.
 
-import { Match, Show, Switch, createSignal, onMount } from "solid-js";
+import { Match, Show, Switch, onCleanup, onMount } from "solid-js";
 import { pageUrl } from "../router";
-import { Problem, api, contentUrl } from "../api/client";
+import { Problem, contentUrl, setLinkCheck } from "../api/client";
 import type { Entry } from "../api/types";
 import { PasswordField } from "../components/field";
 import { Form } from "../components/form";
 import { Icon } from "../components/icon";
 import { ErrorState } from "../components/states";
+import { attempt } from "../components/toasts";
 import { isPicture } from "../files/kinds";
 import { displayName } from "../files/paths";
 import { FileContent } from "../viewer/content";
 import { FolderPage } from "./folder-page";
 import { CardPage, WidePage, describeLink, token, type GuestLink } from "./layout";
+import { download, link, loadLink, problem } from "./link";
 import { featureTexts } from "../i18n/features";
 import { UploadPage } from "./uploads";
 
 const texts = () => featureTexts().guests.link;
 
 export function LinkPage() {
-  const [link, setLink] = createSignal<GuestLink>();
-  const [problem, setProblem] = createSignal<Problem>();
-
-  async function load() {
-    try {
-      setLink(await api.get("/api/guest/{token}", { params: { token: token() } }));
-      setProblem(undefined);
-    } catch (error) {
-      setProblem(error as Problem);
-    }
-  }
-  onMount(load);
+  setLinkCheck(loadLink);
+  onMount(loadLink);
+  // The viewer, which has download links too, is rendered outside of this component.
+  document.addEventListener("click", interceptDownload);
+  onCleanup(() => document.removeEventListener("click", interceptDownload));
 
   return (
     <Switch>
       <Match when={problem()?.status === 401}>
         <CardPage title={texts().locked} text={texts().lockedHint}>
-          <Form submitLabel={texts().open} onSubmit={(field) => sendPassword(field("password")).then(load)}>
+          <Form
+            submitLabel={texts().open}
+            onSubmit={(field) => sendPassword(field("password")).then(loadLink)}
+          >
             <PasswordField label={texts().password} name="password" autocomplete="off" />
           </Form>
         </CardPage>
@@ -44,7 +42,7 @@ export function LinkPage() {
       <Match when={problem()?.status === 404}>
         <CardPage title={texts().gone} text={texts().goneHint} />
       </Match>
-      <Match when={problem()}>{(problem) => <ErrorState problem={problem()} onRetry={load} />}</Match>
+      <Match when={problem()}>{(problem) => <ErrorState problem={problem()} onRetry={loadLink} />}</Match>
       <Match when={link()?.entry?.type === "folder"}>
         <FolderPage link={link()!} />
       </Match>
@@ -52,6 +50,13 @@ export function LinkPage() {
       <Match when={link()}>{(link) => <UploadPage link={link()} />}</Match>
     </Switch>
   );
+}
+
+function interceptDownload(event: MouseEvent) {
+  const anchor = (event.target as Element).closest<HTMLAnchorElement>("a[download]");
+  if (!anchor) return;
+  event.preventDefault();
+  attempt(() => download(anchor.href, anchor.download));
 }
 
 /** Submits the form of the plain page, whose response sets the link's cookies. */
@@ -68,7 +73,7 @@ async function sendPassword(password: string) {
 function FilePage(props: { link: GuestLink; file: Entry }) {
   const title = () => displayName(props.file.name);
   const text = () => describeLink(props.link, props.file.size);
-  const download = () => (
+  const downloadButton = () => (
     <a class="btn cta" href={contentUrl(token(), props.file.path)} download={props.file.name}>
       <Icon name="download" />
       {texts().download}
@@ -80,11 +85,11 @@ function FilePage(props: { link: GuestLink; file: Entry }) {
       when={!props.link.downloads}
       fallback={
         <CardPage title={title()} text={text()}>
-          {download()}
+          {downloadButton()}
         </CardPage>
       }
     >
-      <WidePage title={title()} text={text()} buttons={download()}>
+      <WidePage title={title()} text={text()} buttons={downloadButton()}>
         <div class="viewer" classList={{ themed: !isPicture(props.file) }}>
           <div class="viewer-content">
             <FileContent

@@ -69,7 +69,10 @@ export const core: CoreTexts = {
       newFolder: "Neuer Ordner",
     },
     folderHeader: {
-      members: (n) => (n === 1 ? "Nur du" : `${n} Mitglieder`),
+      onlyYou: "Nur du",
+      members: (n) => (n === 1 ? "Du" : `${n} Mitglieder`),
+      invites: (n) => (n === 1 ? "1 Einladung" : `${n} Einladungen`),
+      links: (n) => (n === 1 ? "1 Link" : `${n} Links`),
       manage: "Verwalten",
       inPlace: "Schreibgeschützt",
       add: "Hinzufügen",
@@ -134,14 +137,6 @@ export const core: CoreTexts = {
     sharedFiles: {
       title: (n, name) => (n === 1 ? `„${name}“ hinzufügen` : `„${name}“ und ${n - 1} weitere hinzufügen`),
       here: "Hier ablegen",
-    },
-  },
-
-  jobs: {
-    progress: {
-      working: (n) => `Läuft noch: bisher ${formatNumber(n)} Elemente`,
-      phases: { reading: "Verlauf lesen", checking: "Konflikte prüfen", applying: "Zurücknehmen" },
-      counted: (phase, n, total) => `${phase}: ${formatNumber(n)} von ${formatNumber(total)}`,
     },
   },
 
@@ -227,18 +222,6 @@ export const core: CoreTexts = {
 
   session: {
     welcome: { welcome: (project) => `Willkommen in ${project}. Hier sind die Dateien.` },
-    firstPassword: {
-      name: "Dein Name, wie andere ihn sehen",
-      title: "Richte dein Konto ein",
-      why: "Dein erstes Passwort hat der Server erzeugt. Wähle eines, das du dir merkst: Drei oder vier Wörter sind gut.",
-      now: "Das jetzige Passwort",
-      next: "Neues Passwort",
-      enough: "Lang genug",
-      short: (min) => `Mindestens ${min} Zeichen`,
-      open: "Laufwerk öffnen",
-      devices: "Geräte verwalten",
-      as: "Du meldest dich an als",
-    },
     login: {
       title: "Anmelden",
       name: "Name",
@@ -259,8 +242,7 @@ export const core: CoreTexts = {
   },
 
   uploads: {
-    folderGone:
-      "Der Ordner wurde gelöscht oder in ein anderes Projekt verschoben. Füge die Datei dort hinzu.",
+    folderGone: "Der Ordner wurde verschoben oder gelöscht. Füge die Datei am gewünschten Ort hinzu.",
     conflicts: {
       title: (n) => (n === 1 ? "1 Datei gibt es schon" : `${formatNumber(n)} Dateien gibt es schon`),
       safe: (days) =>
@@ -957,6 +939,16 @@ export const features: FeatureTexts = {
       copied: (name) => `Nichts wurde ersetzt. Dein Text ist in „${name}“.`,
       rejected: (name) => `„${name}“ lässt sich nicht speichern`,
       download: "Deinen Text herunterladen",
+      rescued: (name, folder) =>
+        `Die Datei wurde gelöscht oder in ein anderes Projekt verschoben. Dein Text ist in „${name}“ in ${folder}, wo nur du ihn lesen kannst.`,
+      gone: "Die Datei wurde gelöscht oder in ein anderes Projekt verschoben, und du hast keinen Ordner, den nur du lesen kannst.",
+    },
+    discard: {
+      title: "Ungespeicherten Text verwerfen?",
+      quoted: (name) => `„${name}“`,
+      text: (names) =>
+        `Deine Änderungen an ${names} sind noch nicht auf dem Server. Wenn du dich jetzt abmeldest, werden sie aus diesem Browser gelöscht.`,
+      confirm: "Verwerfen und abmelden",
     },
     newText: { name: "Name", create: "Datei anlegen" },
     loading: "Wird geladen",
@@ -1112,6 +1104,14 @@ export const features: FeatureTexts = {
     },
   },
 
+  jobs: {
+    progress: {
+      working: (n) => `Läuft noch: bisher ${formatNumber(n)} Elemente`,
+      phases: { reading: "Verlauf lesen", checking: "Konflikte prüfen", applying: "Zurücknehmen" },
+      counted: (phase, n, total) => `${phase}: ${formatNumber(n)} von ${formatNumber(total)}`,
+    },
+  },
+
   people: {
     inviteDialog: {
       folderTitle: (folder) => `„${folder}“ mit einer Person teilen`,
@@ -1124,7 +1124,8 @@ export const features: FeatureTexts = {
       needsLogin: "Nichts wurde geändert. Versuche es noch einmal und bestätige, dass du es bist.",
       devices: (project) =>
         `In ~/Larder liegt der Ordner dann neben „${project}“ und behält seine Einstellungen auf jedem Gerät. Der Ordnerabgleich behält die lokalen Dateien und fragt nach. Füge in Apps, die nur „${project}“ nutzen, das neue Projekt hinzu.`,
-      history: (project) => `Frühere Versionen bleiben im Verlauf von „${project}“.`,
+      history: (project) =>
+        `Dateien, die nur du geschrieben hast, nehmen ihre früheren Versionen mit. Die übrigen bleiben für Mitglieder von „${project}“ im dortigen Verlauf lesbar.`,
       moveBack: "Auf der Seite des neuen Projekts kannst du den Ordner später zurückverschieben.",
       everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
       share: "Teilen",
@@ -1147,8 +1148,14 @@ export const features: FeatureTexts = {
       added: (user) => `${user} ist jetzt im Projekt.`,
       or: "Oder schicke einen Link. Er gilt 7 Tage für eine Person, auch ohne Konto.",
       create: "Einladungslink kopieren",
-      copied: "Link kopiert. Schicke ihn der Person, die du einlädst.",
-      made: "Schicke diesen Link der Person, die du einlädst:",
+      copied: (role) => `Link kopiert. Schicke ihn der Person, die du als ${role} einlädst.`,
+      made: (role) => `Schicke diesen Link der Person, die du als ${role} einlädst:`,
+    },
+    invitations: {
+      list: "Offene Einladungen",
+      title: (role) => `Einladung als ${role}`,
+      uses: (n) => `Für ${formatNumber(n)} weitere Personen`,
+      withdraw: "Zurückziehen",
     },
     members: {
       title: (project) => `Zugriff über „${project}“`,
@@ -1169,6 +1176,8 @@ export const features: FeatureTexts = {
       links: "Links",
       linksNote: "Die Links aller Mitglieder. Sie geben Zugriff ohne Konto.",
       noLinks: "Nichts in diesem Projekt ist per Link geteilt.",
+      withdrawsInvites: (n) =>
+        `Dabei ${n === 1 ? "wird auch 1 offene Einladung" : `werden auch ${formatNumber(n)} offene Einladungen`} zurückgezogen, damit niemand den Zugriff über einen alten Link zurückbekommt.`,
       membersNote: "Mitglieder sehen jede Datei in diesem Projekt.",
       invite: "Einladen",
       roleTitle: "Zugriff ändern?",
@@ -1279,10 +1288,11 @@ export const features: FeatureTexts = {
     share: {
       title: (n) => `${formatNumber(n)} Fotos teilen`,
       about: (folder) =>
-        `Die Fotos werden in einen neuen Ordner in ${folder} kopiert. Der Link öffnet nur diesen Ordner.`,
+        `Die Fotos werden in einen neuen Ordner in ${folder} kopiert. Der Link öffnet nur diesen Ordner. Ein Foto verschwindet aus dem Link, wenn du sein Original löschst oder bearbeitest.`,
       name: "Name des Ordners",
       submit: "Link hinzufügen",
-      copied: (folder) => `Die Kopien liegen in ${folder}. Sie bleiben dort, bis du diesen Ordner löschst.`,
+      copied: (folder) =>
+        `Die Kopien liegen in ${folder}. Sie zählen zu deinem Speicher, bis du diesen Ordner löschst.`,
       exposed: (folder) =>
         `Ein anderer Link öffnet ${folder} und würde auch diese Fotos zeigen. Entferne ihn zuerst unter „Meine Links“.`,
       noPrivateProject:
@@ -1461,6 +1471,18 @@ export const features: FeatureTexts = {
       start: "Codes einrichten",
       logOut: "Abmelden",
     },
+    firstPassword: {
+      name: "Dein Name, wie andere ihn sehen",
+      title: "Richte dein Konto ein",
+      why: "Dein erstes Passwort hat der Server erzeugt. Wähle eines, das du dir merkst: Drei oder vier Wörter sind gut.",
+      now: "Das jetzige Passwort",
+      next: "Neues Passwort",
+      enough: "Lang genug",
+      short: (min) => `Mindestens ${min} Zeichen`,
+      open: "Laufwerk öffnen",
+      devices: "Geräte verwalten",
+      as: "Du meldest dich an als",
+    },
     reauthentication: {
       password: "Dein jetziges Passwort",
       code: "Code deiner Authenticator-App",
@@ -1519,7 +1541,7 @@ export const features: FeatureTexts = {
     },
     sessions: {
       title: "Wo du angemeldet bist",
-      note: "Browser auf Computern und Telefonen. Dort erstellte Links gelten nach dem Abmelden weiter.",
+      note: "Browser auf Computern und Telefonen. Das Abmelden leert auch ihre offenen Tabs.",
       everywhere: "Überall abmelden",
       here: "Dieser Browser",
       used: (time, address) => `Zuletzt benutzt: ${time}` + (address && ` von ${address}`),
@@ -1567,11 +1589,21 @@ export const features: FeatureTexts = {
       title: "In ein anderes Projekt?",
       intro: (what, project) =>
         `Wenn du ${what} in das Projekt „${project}“ verschiebst, ändert sich, wer Zugriff hat.`,
+      folderTitle: "In einen geteilten Ordner?",
+      folderIntro: (what, folder) =>
+        `Wenn du ${what} nach „${folder}“ verschiebst, ändert sich, wer Zugriff hat.`,
+      invites: (n) =>
+        `Das Ziel hat ${n === 1 ? "eine offene Einladung" : `${formatNumber(n)} offene Einladungen`}. Wer beitritt, sieht dann die Dateien.`,
       gain: (names) => `Neuer Zugriff für ${names}.`,
       lose: (names) => `Kein Zugriff mehr für ${names}.`,
       quoted: (project) => `„${project}“`,
       canRestore: (projects) =>
         `Wer den Zugriff verliert, kann die Dateien samt früheren Versionen weiterhin aus den gelöschten Dateien von ${projects} wiederherstellen.`,
+      canRestoreSome: (projects) =>
+        `Dateien, die nur du geschrieben hast, nehmen ihre früheren Versionen mit. Die übrigen lassen sich weiterhin aus den gelöschten Dateien von ${projects} wiederherstellen.`,
+      cannotRestore: "Die früheren Versionen ziehen mit um, sodass sich dort nichts wiederherstellen lässt.",
+      staysRestorable: (projects) =>
+        `Mitglieder von ${projects} können weiterhin wiederherstellen, was dort im Verlauf geblieben ist.`,
       endedLinks: (n) =>
         n === 1
           ? "1 Link funktioniert dann nicht mehr."
@@ -1608,12 +1640,25 @@ export const features: FeatureTexts = {
       never: "Nie",
       days: (n) => (n === 1 ? "In 1 Tag" : n === 365 ? "In einem Jahr" : `In ${n} Tagen`),
     },
+    linkState: {
+      ended: "Dieser Link ist beendet. Teile das Element noch einmal, um einen neuen zu erhalten.",
+      expired: "Dieser Link ist abgelaufen.",
+      usedUp: "Dieser Link ist beendet, weil kein Download mehr übrig ist.",
+      deleted:
+        "Dieser Link ist beendet, weil sein Element gelöscht, ersetzt oder wegbewegt wurde. Wird es wiederhergestellt, gilt er wieder.",
+      withdrawn: (n) =>
+        `${n === 1 ? "1 Foto wird" : `${formatNumber(n)} Fotos werden`} nicht mehr gezeigt, weil das Original gelöscht, bearbeitet oder in ein anderes Projekt verschoben wurde.`,
+      endLinks: (n) =>
+        n === 1
+          ? "Auch den dort erstellten Link beenden"
+          : `Auch die ${formatNumber(n)} dort erstellten Links beenden`,
+    },
     linksCard: {
       byYou: "Von dir hinzugefügt",
       by: (name) => `Hinzugefügt von ${name}`,
       upload: "Nur Hochladen",
       both: "Erlaubt Hochladen",
-      inactive: "Gilt zurzeit nicht",
+      copy: "Zeigt geteilte Kopien von Fotos",
       revokeTitle: "Link entfernen?",
       revokeText: (name) =>
         `Der Link zu „${name}“ gilt dann für niemanden mehr. Das lässt sich nicht rückgängig machen.`,
@@ -1624,7 +1669,6 @@ export const features: FeatureTexts = {
       emptyHint: "Teile eine Datei oder einen Ordner, dann steht der Link hier.",
       gone: "Gelöschtes Element",
       from: (project) => `aus ${project}`,
-      goneHint: "Wird es wiederhergestellt, funktioniert der Link wieder.",
       revoke: "Entfernen",
       revoked: "Link entfernt.",
       never: "Noch hat ihn niemand geöffnet",
@@ -1660,7 +1704,13 @@ export const features: FeatureTexts = {
         n === 0
           ? "Es gilt kein anderer Link."
           : `${n === 1 ? "Dieser Link gibt" : "Diese Links geben"} Zugriff ohne Konto.`,
-      othersUnknown: "Andere Links ließen sich nicht prüfen.",
+      readersUnknown: "Wer Zugriff hat, ließ sich nicht prüfen.",
+      offButInvites: "Aus. Mitglieder und alle, die eine Einladung annehmen, können das öffnen.",
+      notSaved: "Die Änderung wurde nicht gespeichert.",
+      revealUploads: (folder) =>
+        `Gästen, die Dateien in „${folder}“ abgelegt haben, wurde gesagt, dass andere mit dem Link sie nicht sehen. Diese Dateien allen mit diesem Link zeigen?`,
+      reveal: "Ihre Dateien zeigen",
+      cancel: "Abbrechen",
       never: "Ohne Konto. Noch hat ihn niemand geöffnet.",
       opened: (n) => `Ohne Konto. ${n === 1 ? "Einmal" : `${n}-mal`} geöffnet.`,
       copy: "Link kopieren",

@@ -13,7 +13,10 @@ import { Select } from "../components/select";
 import { featureTexts } from "../i18n/features";
 import { absoluteUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
-import { roleOptions } from "./roles";
+import { createReaders } from "../sharing/create-readers";
+import { reloadReaders } from "../sharing/readers";
+import { Invitations } from "./invitations";
+import { roleName, roleOptions } from "./roles";
 import { displayName, nameOf } from "../files/paths";
 import { loadProjects } from "../layout/projects";
 import { loadStars } from "../starred/stars";
@@ -30,6 +33,15 @@ async function findPeople(q: string) {
   return q ? (await api.get("/api/people", { query: { q } })).items : [];
 }
 
+interface Status {
+  text: string;
+  /** The invitation that the text is about. */
+  inviteId?: string;
+  /** The invitation's URL, if it could not be copied. */
+  link?: string;
+  isProblem?: boolean;
+}
+
 function InviteDialog(props: { project: Project; path: string; onClose: () => void }) {
   /** The project that the folder has become. */
   const [newProject, setNewProject] = createSignal<Project>();
@@ -38,10 +50,17 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
   const [isBusy, setBusy] = createSignal(false);
   const [role, setRole] = createSignal<Role>("editor");
   const [username, setUsername] = createSignal("");
-  const [status, setStatus] = createSignal<{ text: string; link?: string; isProblem?: boolean }>();
+  const [status, setStatus] = createSignal<Status>();
   const [suggestions] = createResource(username, findPeople);
+  const { readers } = createReaders(() => (isFolder() ? undefined : { project: project().id, path: "" }));
 
-  async function runWithStatus(change: () => Promise<{ text: string; link?: string }>) {
+  function changeRole(role: Role) {
+    setRole(role);
+    // The invitation that was copied keeps its role.
+    if (status()?.inviteId) setStatus(undefined);
+  }
+
+  async function runWithStatus(change: () => Promise<Status>) {
     setBusy(true);
     try {
       setStatus(await change());
@@ -107,8 +126,13 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
     runWithStatus(async () => {
       const params = { project: await ensureProject({ for_invite: true }) };
       const created = await api.post("/api/projects/{project}/invites", { params, body: { role: role() } });
-      const link = absoluteUrl(created.link);
-      return (await copyToClipboard(link)) ? { text: texts().copied } : { text: texts().made, link };
+      reloadReaders();
+
+      const [link, inviteId, name] = [absoluteUrl(created.link), created.id, roleName(created.role)];
+      const isCopied = await copyToClipboard(link);
+      return isCopied
+        ? { text: texts().copied(name), inviteId }
+        : { text: texts().made(name), inviteId, link };
     });
 
   return (
@@ -144,7 +168,7 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
       <form class="stack" onSubmit={add}>
         <div class="row">
           <span class="grow strong">{texts().role}</span>
-          <Select label={texts().role} value={role()} options={roleOptions()} onChange={setRole} />
+          <Select label={texts().role} value={role()} options={roleOptions()} onChange={changeRole} />
         </div>
         <div class="row last">
           <div class="grow">
@@ -181,6 +205,13 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
           <input class="input" readonly aria-label={texts().create} value={status()!.link} />
         </Show>
       </p>
+      <ul class="detail-list" aria-label={featureTexts().people.invitations.list}>
+        <Invitations
+          project={project()}
+          invites={readers()?.invites}
+          onWithdrawn={({ id }) => id === status()?.inviteId && setStatus(undefined)}
+        />
+      </ul>
       <AddressWarning />
     </Dialog>
   );

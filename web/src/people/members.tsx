@@ -1,23 +1,28 @@
-// Shows who has access to a shared file or folder. Roles apply to the whole project, so they can only be changed
+// Shows the members and invitations that reach a file or folder. Roles apply to the whole project, so they can only be changed
 // on the project's page.
 
-import { For, Match, Show, Switch, createResource } from "solid-js";
+import { For, Match, Show, Switch } from "solid-js";
 import { navigate, pageUrl } from "../router";
-import type { Project } from "../api/types";
+import type { Project, Readers } from "../api/types";
 import { Icon } from "../components/icon";
-import { latestValue } from "../components/latest-value";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
+import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
-import { loadMembers } from "./names";
 import { roleName } from "./roles";
 
 const texts = () => featureTexts().people.members;
 
-export function Members(props: { project: Project; path: string; isFolder: boolean; onClose: () => void }) {
-  const [members] = createResource(() => props.project.id, loadMembers);
+interface MembersProps {
+  project: Project;
+  path: string;
+  isFolder: boolean;
+  readers: Readers | undefined;
+  onClose: () => void;
+}
 
+export function Members(props: MembersProps) {
   /** A folder that is shown in place cannot become a project of its own, so people get the whole project. */
   const path = () => (props.project.in_place ? "" : props.path);
 
@@ -37,7 +42,7 @@ export function Members(props: { project: Project; path: string; isFolder: boole
         </Show>
       </div>
       <ul class="detail-list">
-        <For each={latestValue(members)}>
+        <For each={props.readers?.members}>
           {(member) => (
             <li>
               <Avatar user={member.display_name} />
@@ -48,6 +53,7 @@ export function Members(props: { project: Project; path: string; isFolder: boole
             </li>
           )}
         </For>
+        <Invitations project={props.project} invites={props.readers?.invites} />
       </ul>
       <Switch
         fallback={

@@ -1,9 +1,9 @@
-// A project's members, name, settings and share links. Every change of rights asks for confirmation.
+// A project's members, invitations, name, settings and share links. Every change of rights asks for confirmation.
 
 import { For, Show, createEffect, createResource, type JSX } from "solid-js";
 import { folderUrl, navigate, pageUrl, route } from "../router";
 import { api, type Problem } from "../api/client";
-import type { Member, Project, Role } from "../api/types";
+import type { Invite, Member, Project, Readers, Role } from "../api/types";
 import { Card } from "../components/card";
 import { confirm } from "../components/confirm";
 import { openDialog } from "../components/dialog";
@@ -16,13 +16,15 @@ import { displayName, joinPath } from "../files/paths";
 import { findProject, loadProjects } from "../layout/projects";
 import { me } from "../session/session";
 import { LinksCard } from "../sharing/links-card";
+import { fetchInactiveLinks } from "../sharing/links";
 import { EffectList } from "../sharing/moves";
-import { fetchLinks, linksVersion } from "../sharing/project-links";
+import { createReaders } from "../sharing/create-readers";
+import { readersVersion, reloadReaders } from "../sharing/readers";
 import { loadStars } from "../starred/stars";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
+import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
-import { loadMembers } from "./names";
 import { ProjectSettings } from "./project-settings";
 import { openRenameDialog } from "./rename-dialog";
 import { roleName, roleOptions } from "./roles";
@@ -30,10 +32,12 @@ import { roleName, roleOptions } from "./roles";
 const texts = () => featureTexts().people.projectPage;
 
 const ROLE_ICONS = { owner: "people", editor: "pencil", viewer: "eye" } as const;
+const ROLE_RANKS = { viewer: 0, editor: 1, owner: 2 };
 
 export default function ProjectPage() {
   const current = () => findProject(route().segments[1] ?? "");
   createEffect(() => (document.title = `${current()?.name ?? texts().project} · Larder`));
+  const { readers, error } = createReaders(() => current() && { project: current()!.id, path: "" });
   return (
     <Show when={current()} fallback={<EmptyState title={texts().missing} />}>
       {(project) => (
@@ -48,9 +52,9 @@ export default function ProjectPage() {
           </header>
           <div class="body">
             <div class="cols">
-              <MembersCard project={project()} />
-              <SettingsCard project={project()} />
-              <ProjectLinks project={project()} />
+              <MembersCard project={project()} readers={readers()} error={error()} />
+              <SettingsCard project={project()} readers={readers()} />
+              <ProjectLinks project={project()} readers={readers()} error={error()} />
             </div>
           </div>
         </>
@@ -59,17 +63,20 @@ export default function ProjectPage() {
   );
 }
 
-function MembersCard(props: { project: Project }) {
-  // Every change reloads the projects, and with them this list.
-  const [members] = createResource(
-    () => props.project,
-    ({ id }) => loadMembers(id),
-  );
+interface CardProps {
+  project: Project;
+  readers: Readers | undefined;
+  /** Why the readers are unknown. */
+  error?: Error;
+}
+
+function MembersCard(props: CardProps) {
   const isOwner = () => props.project.role === "owner";
+  const note = () => (props.project.private ? featureTexts().people.members.private : texts().membersNote);
   return (
     <Card
       title={texts().members}
-      note={props.project.private ? featureTexts().people.members.private : texts().membersNote}
+      note={props.error?.message ?? note()}
       action={
         <Show when={isOwner() && !props.project.private}>
           <button class="btn" onClick={() => openInviteDialog(props.project)}>
@@ -79,7 +86,7 @@ function MembersCard(props: { project: Project }) {
         </Show>
       }
     >
-      <For each={members.latest}>
+      <For each={props.readers?.members}>
         {(member) => (
           <li>
             <Avatar user={member.display_name} />
@@ -98,7 +105,11 @@ function MembersCard(props: { project: Project }) {
                 class="btn"
                 aria-label={`${member.display_name}: ${roleName(member.role)}`}
                 onClick={(event) =>
-                  openMenu(event, member.display_name, memberCommands(props.project, member))
+                  openMenu(
+                    event,
+                    member.display_name,
+                    memberCommands(props.project, member, props.readers!.invites),
+                  )
                 }
               >
                 {roleName(member.role)}
@@ -108,25 +119,26 @@ function MembersCard(props: { project: Project }) {
           </li>
         )}
       </For>
+      <Invitations project={props.project} invites={props.readers?.invites} />
     </Card>
   );
 }
 
-function ProjectLinks(props: { project: Project }) {
-  const [links] = createResource(
-    () => ({ id: props.project.id, version: linksVersion() }),
-    ({ id }) => fetchLinks(id),
+function ProjectLinks(props: CardProps) {
+  const [inactive] = createResource(
+    () => ({ id: props.project.id, version: readersVersion() }),
+    ({ id }) => fetchInactiveLinks(id),
   );
+  const links = () => [...(props.readers?.links ?? []), ...(latestValue(inactive) ?? [])];
   const note = () => {
-    if (links.error) return (links.error as Error).message;
-    return latestValue(links)?.length === 0 ? texts().noLinks : texts().linksNote;
+    const error: Error | undefined = props.error ?? inactive.error;
+    if (error) return error.message;
+    return props.readers?.links.length === 0 ? texts().noLinks : texts().linksNote;
   };
-  return (
-    <LinksCard title={texts().links} note={note()} project={props.project} links={latestValue(links) ?? []} />
-  );
+  return <LinksCard title={texts().links} note={note()} project={props.project} links={links()} />;
 }
 
-function SettingsCard(props: { project: Project }) {
+function SettingsCard(props: CardProps) {
   const isOwner = () => props.project.role === "owner";
   const isHome = () => props.project.id === "home";
   const openSettings = () =>
@@ -169,7 +181,7 @@ function SettingsCard(props: { project: Project }) {
       </Show>
       <Show when={props.project.members > 1 && props.project.payer !== me()?.user}>
         <Row text={texts().leaveRow}>
-          <button class="btn danger" onClick={() => leave(props.project)}>
+          <button class="btn danger" onClick={() => leave(props.project, props.readers?.invites ?? [])}>
             {texts().leave}
           </button>
         </Row>
@@ -194,55 +206,74 @@ function Row(props: { text: string; children: JSX.Element }) {
   );
 }
 
-function memberCommands(project: Project, member: Member): Command[] {
+function memberCommands(project: Project, member: Member, invites: Invite[]): Command[] {
   const commands: Command[] = roleOptions()
     .filter(([role]) => role !== member.role)
-    .map(([role, name]) => ({ name, icon: ROLE_ICONS[role], run: () => changeRole(project, member, role) }));
+    .map(([role, name]) => ({
+      name,
+      icon: ROLE_ICONS[role],
+      run: () => changeRole(project, member, role, invites),
+    }));
   if (member.user !== me()?.user) {
     commands.push({
       name: texts().remove,
       icon: "trash",
       isDangerous: true,
-      run: () => remove(project, member),
+      run: () => remove(project, member, invites),
     });
   }
   return commands;
 }
 
-function changeRole(project: Project, { user, display_name: name }: Member, role: Role) {
+/** Adds to a question that the server withdraws invitations, with which the person could get back in. */
+function withInvites(text: string, withdrawn: Invite[]): string {
+  return withdrawn.length > 0 ? `${text} ${texts().withdrawsInvites(withdrawn.length)}` : text;
+}
+
+async function reloadMembers() {
+  await loadProjects();
+  reloadReaders();
+}
+
+function changeRole(project: Project, member: Member, role: Role, invites: Invite[]) {
+  const { user, display_name: name } = member;
+  const isHigher = (other: { role: Role }) => ROLE_RANKS[other.role] > ROLE_RANKS[role];
   confirm({
     title: texts().roleTitle,
-    text: texts().roleText[role](name, project.name),
+    text: withInvites(
+      texts().roleText[role](name, project.name),
+      isHigher(member) ? invites.filter(isHigher) : [],
+    ),
     confirmLabel: texts().roleConfirm,
     run: async () => {
       await api.patch("/api/projects/{project}/members/{user}", {
         params: { project: project.id, user },
         body: { role },
       });
-      await loadProjects();
+      await reloadMembers();
       showToast(texts().roleChanged(name));
     },
   });
 }
 
-function remove(project: Project, { user, display_name: name }: Member) {
+function remove(project: Project, { user, display_name: name }: Member, invites: Invite[]) {
   confirm({
     title: texts().removeTitle(name),
-    text: texts().removeText(name, project.name),
+    text: withInvites(texts().removeText(name, project.name), invites),
     confirmLabel: texts().remove,
     isDangerous: true,
     run: async () => {
       await api.delete("/api/projects/{project}/members/{user}", { params: { project: project.id, user } });
-      await loadProjects();
+      await reloadMembers();
       showToast(texts().removed(name));
     },
   });
 }
 
-function leave(project: Project) {
+function leave(project: Project, invites: Invite[]) {
   confirm({
     title: texts().leaveTitle(project.name),
-    text: texts().leaveText,
+    text: withInvites(texts().leaveText, invites),
     confirmLabel: texts().leave,
     isDangerous: true,
     run: async () => {

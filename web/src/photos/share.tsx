@@ -1,5 +1,5 @@
 // Shares several photos with one link. A link covers one folder, so the photos are copied into a new folder in
-// the user's private project, where nobody else can read them.
+// the user's private project, where nobody else can read them. The server ties each copy to its original.
 
 import { onCleanup } from "solid-js";
 import { api } from "../api/client";
@@ -16,7 +16,7 @@ import { formatFilenameTime } from "../format";
 import { featureTexts } from "../i18n/features";
 import { loadProjects, privateProject } from "../layout/projects";
 import { createLink, removeLink } from "../sharing/links";
-import { fetchLinks } from "../sharing/project-links";
+import { fetchReaders } from "../sharing/readers";
 import { openShareDialog } from "../sharing/share-dialog";
 
 const texts = () => featureTexts().photos.share;
@@ -74,9 +74,8 @@ async function copyAndLink(project: string, name: string, photos: PlacedEntry[],
     ]);
     path = folder!.path!;
 
-    const inherited = await fetchLinks(project, path);
-    if (inherited.some(({ kind }) => kind !== "upload"))
-      throw new Error(texts().exposed(formatFolder(project, PARENT)));
+    const { members_only } = await fetchReaders(project, path);
+    if (!members_only) throw new Error(texts().exposed(formatFolder(project, PARENT)));
 
     for (const source of new Set(photos.map((photo) => photo.project))) {
       signal.throwIfAborted();

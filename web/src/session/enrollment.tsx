@@ -7,7 +7,7 @@ import { openDialog } from "../components/dialog";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
 import { EnableDialog } from "../settings/second-factor";
-import { logOut } from "./session";
+import { logOut } from "./log-out";
 
 const texts = () => featureTexts().session.enrollment;
 

@@ -7,14 +7,13 @@ import { Brand } from "../components/brand";
 import { Field, PasswordField } from "../components/field";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
-import { coreTexts } from "../i18n";
 import { featureTexts } from "../i18n/features";
 import { RemainingAccess, hasRemainingAccess, type Changed } from "../settings/remaining-access";
 import { firstPassword, loadSession, logIn, me } from "./session";
 
 const MIN_PASSWORD_BYTES = 8;
 
-const texts = () => coreTexts().session.firstPassword;
+const texts = () => featureTexts().session.firstPassword;
 
 export default function FirstPasswordPage() {
   const [review, setReview] = createSignal<{ changed: Changed; password: string }>();

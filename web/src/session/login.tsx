@@ -1,4 +1,4 @@
-// The login form, as a full page or as a dialog when the session has expired.
+// The login form, as a full page or as a dialog when the session is too old for a change.
 
 import { Show, createSignal } from "solid-js";
 import { handleLinkClick, pageUrl } from "../router";
@@ -18,25 +18,30 @@ export function LoginPage() {
       <section class="standalone-card">
         <Brand />
         <h1>{texts().title}</h1>
-        <LoginForm />
-        <a href={pageUrl("rooms")} onClick={handleLinkClick}>
-          {texts().rooms}
-        </a>
+        <Show when={me()}>
+          <p class="muted" role="status">
+            {texts().ended}
+          </p>
+        </Show>
+        <LoginForm user={me()?.user} />
+        <Show when={!me()}>
+          <a href={pageUrl("rooms")} onClick={handleLinkClick}>
+            {texts().rooms}
+          </a>
+        </Show>
       </section>
     </main>
   );
 }
 
-/** Opens when the session has expired or is too old. Pending requests continue after the login. */
+/** Opens when the session is too old. Pending requests continue after the login. */
 export function LoginDialog() {
   return (
-    <Show when={loginReason()} keyed>
-      {(reason) => (
-        <Dialog title={texts().title} isRequired={reason === "expired"} onClose={cancelLogin}>
-          <p class="muted">{reason === "expired" ? texts().ended : texts().old}</p>
-          <LoginForm user={me()?.user} />
-        </Dialog>
-      )}
+    <Show when={loginReason() === "stale"}>
+      <Dialog title={texts().title} onClose={cancelLogin}>
+        <p class="muted">{texts().old}</p>
+        <LoginForm user={me()?.user} />
+      </Dialog>
     </Show>
   );
 }

@@ -1,5 +1,5 @@
-// Tracks who is logged in. If the session expires while the app is in use, a login dialog covers the page, and
-// pending requests continue after the login.
+// Tracks who is logged in. If the session ends while the app is in use, the login page replaces everything on the
+// screen, and pending requests continue after the login.
 
 import { createSignal } from "solid-js";
 import { basePath } from "../router";
@@ -8,11 +8,12 @@ import { connect, disconnect } from "../api/events";
 import { clearCache, clearCacheUnless, readCache, writeCache } from "../api/offline";
 import type { Me, Server } from "../api/types";
 import { loadProjects } from "../layout/projects";
+import { tellOtherTabs } from "./tabs";
 
 /** `undefined` while loading, and `null` if nobody is logged in. */
 const [me, setMe] = createSignal<Me | null>();
 const [server, setServer] = createSignal<Server>();
-/** Why the login dialog is open: the session has expired, or is too old for a sensitive change. */
+/** Why the user has to log in again: the session has ended, or is too old for a sensitive change. */
 const [loginReason, setLoginReason] = createSignal<"expired" | "stale">();
 /** The generated password that the user has just typed. It is kept only until it has been replaced. */
 const [firstPassword, setFirstPassword] = createSignal<string>();
@@ -26,6 +27,8 @@ const SETUP_KEY = "setup";
 let pendingLogin: Promise<void> | undefined;
 let resolveLogin = () => {};
 let rejectLogin = () => {};
+/** The login request that is in flight. It replaces the cookie, so other requests can fail in the meantime. */
+let loginRequest: Promise<unknown> | undefined;
 
 export function hasSession(): boolean {
   return Boolean(me());
@@ -36,15 +39,37 @@ export function needsSetup(): boolean {
   return Boolean(me()?.has_initial_password) && sessionStorage.getItem(SETUP_KEY) === me()?.user;
 }
 
-/** Opens the login dialog, and resolves after the login. Rejects with `error` if the user cancels. */
-export function promptLogin(reason: "expired" | "stale", error?: Error): Promise<void> {
-  setLoginReason(reason);
-  if (reason === "expired") void clearCache();
+/** Asks the user to log in again, and resolves after the login. Rejects with `error` if the user cancels. */
+export async function promptLogin(reason: "expired" | "stale", error?: Error): Promise<void> {
+  if (reason === "stale") setLoginReason((current) => current ?? reason);
+  else if (loginRequest && loginReason() === "stale") await loginRequest.catch(clearPage);
+  else if (loginReason() !== "expired") clearPage();
+
   pendingLogin ??= new Promise((resolve, reject) => {
     resolveLogin = resolve;
     rejectLogin = () => reject(error);
   });
   return pendingLogin;
+}
+
+/** Removes the user's files from the screen, and their names from the browser's storage. */
+function clearPage() {
+  setLoginReason("expired");
+  document.title = "Larder";
+  disconnect();
+  void forgetBrowsing();
+}
+
+/** Finds out whether the session has ended, or whether another tab has replaced it. */
+export async function checkSession() {
+  if (!me() || loginRequest) return;
+  try {
+    const user = await api.get("/api/me", { skipLoginPrompt: true });
+    if (user.user !== me()?.user || loginReason() === "expired") await finishLogin();
+    else setCsrfToken(user.csrf_token ?? null);
+  } catch (error) {
+    if ((error as Problem).status === 401) void promptLogin("expired").catch(() => {});
+  }
 }
 
 /** Closes the login dialog, and fails the requests that were waiting for it. */
@@ -59,8 +84,9 @@ export async function loadSession() {
   try {
     const about = setServer(await api.get("/api/server"));
     clearCacheUnless(LAST_LOGIN_URL, (last) => JSON.parse(last).user.user === about.user);
-    if (about.user) startSession(await loadInitialData());
-    else setMe(null);
+    if (about.user) return startSession(await loadInitialData());
+    void forgetBrowsing();
+    setMe(null);
   } catch (error) {
     const last: { about: Server; user: Me } | null = JSON.parse((await readCache(LAST_LOGIN_URL)) ?? "null");
     if (!last || (error as Problem).status !== 0) throw error;
@@ -82,14 +108,24 @@ async function loadInitialData(): Promise<Me> {
 /** Throws a `Problem` if the name, password or code is wrong. */
 export async function logIn(user: string, password: string, code?: string) {
   const body = { user, password, code: code || undefined };
-  await api.post("/api/auth/login", { body, skipLoginPrompt: true });
+  await awaitLogin(api.post("/api/auth/login", { body, skipLoginPrompt: true }));
   // Replacing the password would take another code.
   await finishLogin(code ? undefined : password);
 }
 
 export async function logInWithPasskey(signature: string) {
-  await api.post("/api/auth/login/passkey", { body: { signature }, skipLoginPrompt: true });
+  await awaitLogin(api.post("/api/auth/login/passkey", { body: { signature }, skipLoginPrompt: true }));
   await finishLogin();
+}
+
+async function awaitLogin(request: Promise<unknown>) {
+  loginRequest = request;
+  try {
+    await request;
+  } finally {
+    loginRequest = undefined;
+  }
+  tellOtherTabs("logged-in");
 }
 
 async function finishLogin(password?: string) {
@@ -100,8 +136,9 @@ async function finishLogin(password?: string) {
   if (firstPassword()) sessionStorage.setItem(SETUP_KEY, user.user);
 
   // If a different user has logged in, reload, because the page still shows the previous user's data.
-  if (me() && me()?.user !== user.user) location.reload();
-  else startSession(user);
+  if (!me() || me()?.user === user.user) return startSession(user);
+  clearPage();
+  location.reload();
 }
 
 /** Reloads the current user, for example after an account change. */
@@ -109,17 +146,10 @@ export async function loadMe() {
   setMe(await api.get("/api/me"));
 }
 
-/** Removes the folder names and search terms that this browser remembers. */
-export function forgetBrowsing() {
+/** Removes the listings, folder names and search terms that this browser remembers. */
+export function forgetBrowsing(): Promise<void> {
   for (const key of ["views", "last-targets", "last-searches"]) localStorage.removeItem(key);
-}
-
-export async function logOut() {
-  forgetBrowsing();
-  await clearCache();
-  await api.post("/api/auth/logout");
-  disconnect();
-  location.reload();
+  return clearCache();
 }
 
 function startSession(user: Me) {

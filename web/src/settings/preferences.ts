@@ -26,9 +26,10 @@ export async function loadPreferences() {
   apply(await api.get("/api/me/settings"));
 }
 
+/** Applies a change once the server has it, so that the page never shows a preference that was not saved. */
 export async function changePreferences(body: Preferences) {
-  apply({ ...preferences(), ...body });
   await api.patch("/api/me/settings", { body });
+  apply({ ...preferences(), ...body });
 }
 
 function apply({ look, language, letter_keys }: Preferences) {

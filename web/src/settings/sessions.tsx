@@ -3,9 +3,13 @@ import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { formatExactTime, formatRelativeTime } from "../format";
 import { Card } from "../components/card";
+import { Dialog, openDialog } from "../components/dialog";
+import { Form } from "../components/form";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
-import { forgetBrowsing } from "../session/session";
+import { logOut } from "../session/log-out";
+import { EndLinksField, keepsLinks } from "../sharing/end-links-field";
+import { coreTexts } from "../i18n";
 import { featureTexts } from "../i18n/features";
 
 type Session = Schemas["SessionEntry"];
@@ -26,19 +30,19 @@ export function SessionsCard(props: { refreshKey?: number }) {
   );
 
   function revoke(session: Session) {
-    attempt(async () => {
-      await api.delete("/api/auth/sessions/{id}", { params: { id: session.id } });
+    askAboutLinks(texts().end(describeBrowser(session)), session.links, async (keep_links) => {
+      await api.delete("/api/auth/sessions/{id}", { params: { id: session.id }, query: { keep_links } });
       await refetch();
       showToast(texts().ended(describeBrowser(session)));
     });
   }
 
   function revokeAll() {
-    attempt(async () => {
-      await api.delete("/api/auth/sessions");
-      forgetBrowsing();
-      location.reload();
-    });
+    const others = sessions.latest?.filter((session) => !session.current) ?? [];
+    const linkCount = others.reduce((sum, session) => sum + session.links, 0);
+    askAboutLinks(texts().everywhere, linkCount, (keep_links) =>
+      logOut(() => api.delete("/api/auth/sessions", { query: { keep_links } })),
+    );
   }
 
   return (
@@ -79,6 +83,25 @@ export function SessionsCard(props: { refreshKey?: number }) {
       </For>
     </Card>
   );
+}
+
+/** Runs `revoke` at once if no links were made in the sessions that it ends. */
+function askAboutLinks(title: string, linkCount: number, revoke: (keepsLinks: boolean) => Promise<void>) {
+  if (linkCount === 0) return attempt(() => revoke(false));
+
+  openDialog((close) => {
+    async function submit(field: (name: string) => string) {
+      close();
+      attempt(() => revoke(keepsLinks(field, linkCount)));
+    }
+    return (
+      <Dialog title={title} onClose={close}>
+        <Form submitLabel={coreTexts().layout.shell.logOut} onSubmit={submit}>
+          <EndLinksField count={linkCount} />
+        </Form>
+      </Dialog>
+    );
+  });
 }
 
 /** The order matters, because user agent strings also name the browsers they are compatible with. */

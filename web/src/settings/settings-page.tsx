@@ -3,7 +3,7 @@
 import { createSignal } from "solid-js";
 import { Card } from "../components/card";
 import { Select } from "../components/select";
-import { attempt } from "../components/toasts";
+import { showError } from "../components/toasts";
 import { loadMe, me } from "../session/session";
 import { language } from "../i18n";
 import { featureTexts } from "../i18n/features";
@@ -32,7 +32,7 @@ function changeName() {
 export default function SettingsPage() {
   /** Incremented when all other sessions have been revoked, to reload the list. */
   const [sessionsVersion, setSessionsVersion] = createSignal(0);
-  const change = (changed: Preferences) => attempt(() => changePreferences(changed));
+  const change = (changed: Preferences) => changePreferences(changed).catch(showError);
   const hasLetterShortcuts = () => preferences().letter_keys !== false;
   return (
     <>

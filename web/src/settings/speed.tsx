@@ -4,7 +4,7 @@ import { Index, Show, createSignal, onCleanup, onMount } from "solid-js";
 import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { Card } from "../components/card";
-import { attempt } from "../components/toasts";
+import { attempt, showError } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
 import "./settings.css";
 import { parseWeek, serializeWeek, withRates, type Speed, type Week } from "./week";
@@ -23,6 +23,10 @@ export function SpeedCard(props: { device?: string }) {
   const [selected, setSelected] = createSignal(0);
   /** The latest request. Each save waits for the previous one, so that the last change wins. */
   let saving = Promise.resolve();
+  /** The week that the server is known to have. */
+  let savedWeek: Week | undefined;
+  /** The week in the latest request. */
+  let latestWeek: Week | undefined;
 
   async function load() {
     const before = week();
@@ -30,7 +34,7 @@ export function SpeedCard(props: { device?: string }) {
     const limits = await loadLimits(props.device);
     // Keep an edit that was made during the request.
     if (week() !== before) return;
-    setWeek(parseWeek(limits.windows));
+    savedWeek = setWeek(parseWeek(limits.windows));
     setAll(limits.all);
     setSelected(0);
   }
@@ -41,12 +45,24 @@ export function SpeedCard(props: { device?: string }) {
   onCleanup(() => window.removeEventListener("focus", reload));
 
   function save(change: Partial<Week>) {
-    const body = { windows: serializeWeek(setWeek({ ...week()!, ...change })) };
-    const device = props.device;
-    const saved = saving.then(() => saveLimits(device, body));
-    // If the server rejects the change, reload the limits that are in effect.
-    saving = saved.catch(reload);
-    attempt(() => saved);
+    latestWeek = setWeek({ ...week()!, ...change });
+    saving = saveAfter(saving, latestWeek);
+  }
+
+  async function saveAfter(previous: Promise<void>, changed: Week) {
+    await previous;
+    try {
+      await saveLimits(props.device, { windows: serializeWeek(changed) });
+      savedWeek = changed;
+    } catch (error) {
+      showError(error);
+      // A later change includes this one, and may still succeed.
+      if (changed !== latestWeek) return;
+      setWeek(savedWeek);
+      setSelected(0);
+      // The server may have applied the change, although its response was lost.
+      reload();
+    }
   }
 
   function change(index: number, rates: Speed) {

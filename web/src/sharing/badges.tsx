@@ -6,7 +6,7 @@ import { Icon } from "../components/icon";
 import { isStarred } from "../starred/stars";
 import { coreTexts } from "../i18n";
 import { findProject } from "../layout/projects";
-import { activeLinks, isBelow } from "./project-links";
+import { linksOf } from "./readers";
 
 const texts = () => coreTexts().files.badges;
 
@@ -14,10 +14,12 @@ export function Badges(props: { project: string; entry: Entry }) {
   const linkText = createMemo(() => {
     // Guests have no projects.
     const project = findProject(props.project);
-    const links = project ? activeLinks(project.id) : [];
+    const links = project ? linksOf(project.id) : [];
     const path = props.entry.path;
-    if (links.some((link) => link.path === path)) return texts().link;
-    return links.some((link) => link.kind !== "upload" && isBelow(path, link.path!)) && texts().folderLink;
+    const direct = links.filter((link) => link.reach !== "copy");
+    if (direct.some((link) => link.path === path)) return texts().link;
+    if (links.some((link) => link.originals?.includes(path))) return texts().link;
+    return direct.some((link) => link.kind !== "upload" && isBelow(path, link.path!)) && texts().folderLink;
   });
 
   return (
@@ -35,4 +37,9 @@ export function Badges(props: { project: string; entry: Entry }) {
       </Show>
     </>
   );
+}
+
+/** Returns true if `path` is below `folder`, at any depth. */
+function isBelow(path: string, folder: string): boolean {
+  return folder === "" || path.startsWith(`${folder}/`);
 }

@@ -7,7 +7,7 @@ import { copyToClipboard } from "../components/clipboard";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n/features";
-import { changeLink, daysFromNow, daysUntil, type LinkKind } from "./links";
+import { changeLink, daysFromNow, daysUntil, type Consent, type LinkChange, type LinkKind } from "./links";
 import { generatePassphrase } from "./passphrase";
 
 const texts = () => featureTexts().sharing.linkSettings;
@@ -22,13 +22,13 @@ const formatLimit = (bytes: number) => (bytes === DEFAULT_UPLOAD_BYTES ? "10 GiB
 interface SettingsProps {
   link: Link;
   canUpload: boolean;
-  /** Runs a change, and shows the message it returns. */
-  onChange: (change: () => Promise<string | void>) => void;
+  /** Runs a change, and shows the message it returns. Resolves when the change has succeeded or failed. */
+  onChange: (change: (consent: Consent) => Promise<string | void>) => Promise<void>;
 }
 
 export function LinkSettings(props: SettingsProps) {
-  const change = (changes: Parameters<typeof changeLink>[1]) =>
-    props.onChange(() => changeLink(props.link, changes));
+  const change = (changes: LinkChange) =>
+    props.onChange((consent) => changeLink(props.link, { ...changes, ...consent }));
   const kinds = (): [LinkKind, string][] => [
     ["read", texts().read],
     ["upload", texts().upload],
@@ -98,8 +98,8 @@ function PasswordRow(props: SettingsProps) {
   const [password, setPassword] = createSignal<string>();
 
   const set = (next: string | undefined) =>
-    props.onChange(async () => {
-      await changeLink(props.link, { password: next ?? null });
+    props.onChange(async (consent) => {
+      await changeLink(props.link, { password: next ?? null, ...consent });
       setPassword(next);
       if (next && (await copyToClipboard(next))) return texts().copied;
     });

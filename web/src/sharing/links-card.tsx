@@ -1,7 +1,7 @@
 // Lists links that any member may have created. Members can revoke their own links, and owners any link.
 
 import { For, Show, createSignal } from "solid-js";
-import type { Link, Project } from "../api/types";
+import type { Link, Project, Schemas } from "../api/types";
 import { Card } from "../components/card";
 import { Dialog } from "../components/dialog";
 import { Icon } from "../components/icon";
@@ -11,20 +11,29 @@ import { Action } from "../history/result";
 import { featureTexts } from "../i18n/features";
 import { personName } from "../people/names";
 import { me } from "../session/session";
+import { describeInactive } from "./link-state";
 import { removeLink } from "./links";
 import "./links.css";
 
 const texts = () => featureTexts().sharing.linksCard;
 const linkTexts = () => featureTexts().sharing.linksPage;
 
-export function LinksCard(props: { title: string; note?: string; project: Project; links: Link[] }) {
+/** A link, and how it reaches the item in question if it works. */
+type ListedLink = Link & Partial<Pick<Schemas["ReachingShare"], "reach">>;
+
+export function LinksCard(props: { title: string; note?: string; project: Project; links: ListedLink[] }) {
   const [linkToRevoke, setLinkToRevoke] = createSignal<Link>();
   let card!: HTMLDivElement;
 
-  const targetOf = ({ path }: Link) =>
-    path == null ? linkTexts().gone : displayName(path || props.project.name);
-  const canRevoke = (link: Link) =>
-    props.project.role === "owner" || (props.project.role === "editor" && link.by === me()?.user);
+  const targetOf = ({ path, former_path }: Link) =>
+    displayName(path == null ? (former_path ?? linkTexts().gone) : path || props.project.name);
+
+  function canRevoke(link: ListedLink): boolean {
+    const isOwn = link.by === me()?.user;
+    // A link to copies belongs to its creator's private project.
+    if (link.reach === "copy") return isOwn;
+    return props.project.role === "owner" || (props.project.role === "editor" && isOwn);
+  }
 
   async function revoke(link: Link) {
     await removeLink(link);
@@ -47,6 +56,10 @@ export function LinksCard(props: { title: string; note?: string; project: Projec
                 <span class="strong">{targetOf(link)}</span>
                 <br />
                 <small class="muted">{describe(link)}</small>
+                <Show when={link.inactive}>
+                  <br />
+                  <small class="warn">{describeInactive(link)}</small>
+                </Show>
               </span>
               <Show when={canRevoke(link)}>
                 <button
@@ -74,14 +87,15 @@ export function LinksCard(props: { title: string; note?: string; project: Projec
   );
 }
 
-function describe(link: Link): string {
+function describe(link: ListedLink): string {
   const parts = [
-    link.inactive && texts().inactive,
     link.by === me()?.user ? texts().byYou : texts().by(personName(link.by)),
+    link.reach === "copy" && texts().copy,
     link.kind !== "read" && texts()[link.kind],
     link.password && linkTexts().password,
     link.downloads != null && linkTexts().downloadsLeft(link.downloads),
-    link.expires ? linkTexts().expires(formatFutureDate(link.expires)) : linkTexts().noExpiry,
+    !link.inactive &&
+      (link.expires ? linkTexts().expires(formatFutureDate(link.expires)) : linkTexts().noExpiry),
   ];
   return parts.filter(Boolean).join(" · ");
 }

@@ -1,7 +1,7 @@
 // The user's share links in all projects: what they point to, how often they were opened, and when they
 // expire.
 
-import { For, Show, createSignal, onMount } from "solid-js";
+import { For, Show, createEffect, on } from "solid-js";
 import type { Link } from "../api/types";
 import { nameOf, parentOf, displayName } from "../files/paths";
 import { formatFutureDate, formatRelativeTime } from "../format";
@@ -12,23 +12,24 @@ import { attempt, showToast } from "../components/toasts";
 import { EmptyState } from "../components/states";
 import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
+import { describeInactive } from "./link-state";
 import { linkUrl, links, loadLinks, removeLink } from "./links";
+import { readersVersion } from "./readers";
 import { openShareDialog } from "./share-dialog";
 import "./links.css";
 
 const texts = () => featureTexts().sharing.linksPage;
 
 export default function LinksPage() {
-  const [isLoaded, setLoaded] = createSignal(false);
-  onMount(() => attempt(() => loadLinks().then(() => setLoaded(true))));
+  createEffect(on(readersVersion, () => attempt(loadLinks)));
   return (
     <>
       <header class="page-header">
         <h1>{texts().title}</h1>
       </header>
       <Show
-        when={isLoaded() && links().length > 0}
-        fallback={isLoaded() && <EmptyState title={texts().empty} text={texts().emptyHint} />}
+        when={links()?.length}
+        fallback={links() && <EmptyState title={texts().empty} text={texts().emptyHint} />}
       >
         <div class="links">
           <AddressWarning />
@@ -45,7 +46,8 @@ function LinkRow(props: { link: Link }) {
   const project = () => findProject(props.link.project)?.name ?? "";
   const path = () => props.link.path;
   const isDeleted = () => typeof path() !== "string";
-  const name = () => (isDeleted() ? texts().gone : nameOf(path()!) || project());
+  const name = () =>
+    isDeleted() ? nameOf(props.link.former_path ?? "") || texts().gone : nameOf(path()!) || project();
   const locationText = () =>
     [
       project(),
@@ -57,6 +59,9 @@ function LinkRow(props: { link: Link }) {
     const { opened, last_opened_at } = props.link;
     return last_opened_at ? texts().opened(opened, formatRelativeTime(last_opened_at)) : texts().never;
   };
+
+  const expiry = () =>
+    props.link.expires ? texts().expires(formatFutureDate(props.link.expires)) : texts().noExpiry;
 
   async function revoke() {
     await removeLink(props.link);
@@ -81,19 +86,27 @@ function LinkRow(props: { link: Link }) {
         </small>
         <br />
         <small class="muted">
-          {visits()} ·{" "}
-          {props.link.expires ? texts().expires(formatFutureDate(props.link.expires)) : texts().noExpiry}
+          {visits()}
+          {!props.link.inactive && ` · ${expiry()}`}
           {props.link.downloads != null && ` · ${texts().downloadsLeft(props.link.downloads)}`}
-          <Show when={isDeleted()}>
-            <br />
-            {texts().goneHint}
-          </Show>
         </small>
+        <Show when={props.link.inactive}>
+          <br />
+          <small class="warn">{describeInactive(props.link)}</small>
+        </Show>
+        <Show when={!props.link.inactive && props.link.withdrawn}>
+          {(count) => (
+            <>
+              <br />
+              <small class="muted">{featureTexts().sharing.linkState.withdrawn(count())}</small>
+            </>
+          )}
+        </Show>
       </span>
       <Show when={props.link.password}>
         <Icon name="lock" small class="muted" label={texts().password} />
       </Show>
-      <Show when={!isDeleted() && linkUrl(props.link)}>
+      <Show when={!props.link.inactive && linkUrl(props.link)}>
         {(url) => (
           <button
             class="btn icon"
@@ -108,14 +121,12 @@ function LinkRow(props: { link: Link }) {
           </button>
         )}
       </Show>
-      <Show
-        when={!isDeleted()}
-        fallback={
-          <button class="btn" onClick={() => attempt(revoke)}>
-            {texts().revoke}
-          </button>
-        }
-      >
+      <Show when={props.link.inactive}>
+        <button class="btn" onClick={() => attempt(revoke)}>
+          {texts().revoke}
+        </button>
+      </Show>
+      <Show when={!isDeleted()}>
         <button class="btn icon" aria-label={`${texts().change}: ${name()}`} onClick={change}>
           <Icon name="settings" />
         </button>

@@ -1,6 +1,7 @@
 // Shares a file or folder with the project's members, or with anyone through a link.
 
-import { Show, createMemo, createResource, createSignal, onMount, untrack } from "solid-js";
+import { Show, createMemo, createResource, createSignal, untrack } from "solid-js";
+import { Problem } from "../api/client";
 import type { Link, Project } from "../api/types";
 import { findProject } from "../layout/projects";
 import { Members } from "../people/members";
@@ -8,12 +9,15 @@ import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
+import { displayName } from "../files/paths";
 import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { LinkSettings } from "./link-settings";
-import { linkUrl, linksTo, loadLinks, createLink, removeLink } from "./links";
+import { linkUrl, linksTo, loadLinks, createLink, removeLink, type Consent } from "./links";
 import { LinksCard } from "./links-card";
-import { fetchLinks, isBelow, linksVersion } from "./project-links";
+import { describeInactive } from "./link-state";
+import { createReaders } from "./create-readers";
+import { readersVersion } from "./readers";
 
 const texts = () => featureTexts().sharing.shareDialog;
 
@@ -23,7 +27,7 @@ export interface ShareTarget {
   path: string;
   name: string;
   isFolder: boolean;
-  /** The link to show. The default is the first one without a download limit. */
+  /** The link to show. The default is the first working one without a download limit. */
   linkId?: string;
   /** Shown below the title. */
   note?: string;
@@ -34,39 +38,54 @@ export function openShareDialog(target: ShareTarget) {
   if (project) openDialog((close) => <ShareDialog {...target} projectInfo={project} onClose={close} />);
 }
 
-/** Loads the working links that expose the target, or anything inside it. */
-async function fetchExposingLinks({ project, path, isFolder }: ShareTarget): Promise<Link[]> {
-  const [reaching, all] = await Promise.all([fetchLinks(project, path), isFolder ? fetchLinks(project) : []]);
-  return [...reaching, ...all.filter((link) => !link.inactive && isBelow(link.path!, path))];
+/** A change that waits for the user's confirmation. */
+interface Question {
+  text: string;
+  confirmLabel: string;
+  run: () => Promise<void>;
 }
 
 function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () => void }) {
   let linkSwitch!: HTMLButtonElement;
   const [status, setStatus] = createSignal<string>();
+  /** Why the last change failed. It stays until the next change. */
+  const [failure, setFailure] = createSignal<string>();
+  const [question, setQuestion] = createSignal<Question>();
   const [isBusy, setBusy] = createSignal(false);
-  const [isConfirming, setConfirming] = createSignal(false);
   const [linkId, setLinkId] = createSignal(untrack(() => props.linkId));
-  const entryLinks = () => linksTo(props.projectInfo.id, props.path);
-  const link = () => entryLinks().find((item) => (linkId() ? item.id === linkId() : item.downloads == null));
-  const [areOwnLinksLoaded, setOwnLinksLoaded] = createSignal(false);
-  onMount(() => runWithStatus(() => loadLinks().then(() => void setOwnLinksLoaded(true))));
+  const isDefault = (item: Link) => !item.inactive && item.downloads == null;
+  const link = () =>
+    linksTo(props.projectInfo.id, props.path).find((item) =>
+      linkId() ? item.id === linkId() : isDefault(item),
+    );
 
-  const [exposing] = createResource(() => ({ ...props, version: linksVersion() }), fetchExposingLinks);
+  const { readers, error } = createReaders(() => ({ project: props.projectInfo.id, path: props.path }));
+  const [ownLinks] = createResource(readersVersion, () => loadLinks().then(() => true));
+  const areOwnLinksLoaded = () => latestValue(ownLinks);
   /** The links that the switch does not control; `undefined` while they are unknown. */
   const otherLinks = () =>
-    areOwnLinksLoaded()
-      ? latestValue(exposing)?.filter(({ id }) => id !== (link()?.id ?? linkId()))
-      : undefined;
+    areOwnLinksLoaded() ? readers()?.links.filter(({ id }) => id !== (link()?.id ?? linkId())) : undefined;
   // The card stays after its last link was revoked, because it has the focus.
   const showsOtherLinks = createMemo((wasShown) => wasShown || Boolean(otherLinks()?.length));
 
   /** Runs a change and shows the result inline, because the dialog covers the toasts. */
-  async function runWithStatus(change: () => Promise<string | void>) {
+  async function runWithStatus(change: (consent: Consent) => Promise<string | void>, consent: Consent = {}) {
     setBusy(true);
+    setQuestion(undefined);
+    setStatus(undefined);
+    setFailure(undefined);
     try {
-      setStatus((await change()) ?? undefined);
+      setStatus((await change(consent)) ?? undefined);
     } catch (error) {
-      setStatus((error as Error).message);
+      if (error instanceof Problem && error.code === "uploads-would-be-readable") {
+        setQuestion({
+          text: texts().revealUploads(displayName(error.params.name || props.name)),
+          confirmLabel: texts().reveal,
+          run: () => runWithStatus(change, { reveal_uploads: true }),
+        });
+      } else {
+        setFailure(`${texts().notSaved} ${(error as Error).message}`);
+      }
     }
     setBusy(false);
   }
@@ -76,13 +95,13 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
     return isCopied ? texts().copied(shareLink.expires ?? null) : texts().made;
   }
 
-  async function toggle(): Promise<string> {
-    const existing = link();
-    if (!existing) {
-      const created = await createLink(props.projectInfo.id, props.path);
-      setLinkId(created.id);
-      return copyLink(created);
-    }
+  async function turnOn(consent: Consent): Promise<string> {
+    const created = await createLink(props.projectInfo.id, props.path, consent);
+    setLinkId(created.id);
+    return copyLink(created);
+  }
+
+  async function turnOff(existing: Link): Promise<string> {
     // Keep the switch from moving on to the user's next link.
     setLinkId(existing.id);
     await removeLink(existing);
@@ -90,22 +109,33 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
   }
 
   function onSwitch() {
-    const sharesWholeProject = props.path === "" && !link();
-    if (sharesWholeProject) setConfirming(!isConfirming());
-    else void runWithStatus(toggle);
+    const existing = link();
+    if (existing) void runWithStatus(() => turnOff(existing));
+    else if (question()) setQuestion(undefined);
+    else if (props.path !== "") void runWithStatus(turnOn);
+    else {
+      const run = () => runWithStatus(turnOn);
+      setQuestion({ text: texts().wholeProject(props.name), confirmLabel: texts().shareEverything, run });
+    }
   }
 
-  async function confirm() {
-    setConfirming(false);
-    await runWithStatus(toggle);
+  /** Ends the question, whose buttons have the focus. */
+  async function answer(isConfirmed: boolean) {
+    if (isConfirmed) await question()!.run();
+    else setQuestion(undefined);
     linkSwitch.focus();
   }
 
   function describeLink(shareLink: Link | undefined): string {
+    if (shareLink?.inactive) return describeInactive(shareLink);
+    if (status()) return status()!;
     if (shareLink) return shareLink.opened > 0 ? texts().opened(shareLink.opened) : texts().never;
+
     const others = otherLinks();
     if (!others) return "";
-    return others.length > 0 ? texts().offButOthers : texts().off;
+    if (others.length + readers()!.omitted_links > 0) return texts().offButOthers;
+    if (readers()!.invites.length > 0) return texts().offButInvites;
+    return readers()!.members_only ? texts().off : "";
   }
 
   return (
@@ -117,6 +147,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
         project={props.projectInfo}
         path={props.path}
         isFolder={props.isFolder}
+        readers={readers()}
         onClose={props.onClose}
       />
       <Show when={link()}>
@@ -129,7 +160,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
             <span class="strong">{texts().anyone}</span>
             <br />
             <small class="muted" role="status">
-              {status() ?? describeLink(link())}
+              {describeLink(link())}
             </small>
           </span>
           <button
@@ -138,21 +169,36 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
             role="switch"
             aria-checked={link() !== undefined}
             aria-label={texts().anyone}
-            disabled={isBusy()}
+            disabled={isBusy() || ownLinks.state === "pending"}
             onClick={onSwitch}
           />
         </header>
-        <Show when={isConfirming() && !link()}>
+        <Show when={failure()}>
           <ul>
             <li>
-              <span class="grow small warn" role="alert">
-                {texts().wholeProject(props.name)}
+              <Icon name="warning" />
+              <span class="grow small danger" role="alert">
+                {failure()}
               </span>
-              <button class="btn danger" onClick={confirm}>
-                {texts().shareEverything}
-              </button>
             </li>
           </ul>
+        </Show>
+        <Show when={question()} keyed>
+          {({ text, confirmLabel }) => (
+            <ul>
+              <li class="wrap end">
+                <span class="fill-row small warn" role="alert">
+                  {text}
+                </span>
+                <button class="btn" onClick={() => answer(false)}>
+                  {texts().cancel}
+                </button>
+                <button class="btn danger" onClick={() => answer(true)}>
+                  {confirmLabel}
+                </button>
+              </li>
+            </ul>
+          )}
         </Show>
         <Show when={link()}>
           {(shareLink) => (
@@ -162,7 +208,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
                   {(url) => (
                     <>
                       <span class="grow truncate">{url().replace(/^https?:\/\//, "")}</span>
-                      <button class="btn cta" onClick={() => runWithStatus(() => copyLink(shareLink()))}>
+                      <button class="btn cta" onClick={async () => setStatus(await copyLink(shareLink()))}>
                         <Icon name="copy" />
                         {texts().copy}
                       </button>
@@ -170,6 +216,11 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
                   )}
                 </Show>
               </li>
+              <Show when={shareLink().withdrawn}>
+                {(count) => (
+                  <li class="small muted">{featureTexts().sharing.linkState.withdrawn(count())}</li>
+                )}
+              </Show>
               <LinkSettings
                 link={shareLink()}
                 canUpload={props.isFolder && !findProject(props.project)?.in_place}
@@ -179,16 +230,18 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
           )}
         </Show>
       </section>
-      <Show when={exposing.error}>
-        <p class="small danger" role="alert">
-          {texts().othersUnknown} {(exposing.error as Error).message}
-        </p>
+      <Show when={error() ?? (ownLinks.error as Error | undefined)}>
+        {(error) => (
+          <p class="small danger" role="alert">
+            {texts().readersUnknown} {error().message}
+          </p>
+        )}
       </Show>
       <Show when={showsOtherLinks() && otherLinks()}>
         {(others) => (
           <LinksCard
             title={texts().others}
-            note={texts().othersNote(others().length)}
+            note={texts().othersNote(others().length + readers()!.omitted_links)}
             project={props.projectInfo}
             links={others()}
           />

@@ -28,6 +28,7 @@ function start(overrides?: Partial<UploadQueueDeps>): UploadQueue {
     createFolders,
     retry: withRetry,
     store: createBatchStore(() => me()?.user),
+    folderGone: () => new Problem(404, "not-found", coreTexts().uploads.folderGone),
     onUploaded: refresh,
     onError: showError,
     ...overrides,
@@ -43,7 +44,7 @@ function followEvent(queue: UploadQueue, { type, project, path, old_path }: File
   if (type === "file_renamed" && old_path && path) {
     queue.followFolder(projectNames, old_path, path);
   } else if (type === "file_deleted" && path) {
-    queue.followFolder(projectNames, path, new Problem(404, "not-found", coreTexts().uploads.folderGone));
+    queue.followFolder(projectNames, path);
   }
 }
 

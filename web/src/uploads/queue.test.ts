@@ -83,6 +83,7 @@ function setUp({ onServer = {} as Record<string, Entry>, interrupted = [] as Int
     uploadBundle: start,
     createFolders: vi.fn(async () => {}),
     retry: createRetry(ensureSession),
+    folderGone: () => problem(404),
     store: {
       save: async (batch: InterruptedBatch) => saved.set(batch.id, batch),
       remove: async (id: string) => saved.delete(id),
@@ -194,10 +195,21 @@ describe("scheduling", () => {
     await advance();
     expect(inFlight().map((path) => path.split("/")[0])).toEqual(Array(5).fill("Italy"));
 
-    queue.followFolder(["home"], "Italy", problem(404));
+    queue.followFolder(["home"], "Italy");
     await advance();
     expect(inFlight()).toEqual([]);
     expect(queue.rejected()).toHaveLength(6);
+  });
+
+  test("files that are not queued yet do not recreate a folder that has moved", async () => {
+    const { queue, deps, add, inFlight } = setUp();
+    deps.lookup.mockImplementationOnce(async (_, paths) => {
+      queue.followFolder(["home"], "DCIM", "Italy");
+      return paths.map(() => null);
+    });
+    await add(files("a b c"), { ...TARGET, path: "DCIM/2026" });
+    expect(inFlight()).toEqual([]);
+    expect(queue.rejected()).toHaveLength(3);
   });
 
   test("progress counts bytes and files, and is cleared two seconds after the last file", async () => {

@@ -33,6 +33,8 @@ export interface UploadQueueDeps {
   createFolders: (project: string, paths: string[]) => Promise<unknown>;
   retry: Retry;
   store: BatchStore;
+  /** Returns the reason for a file whose folder was moved or deleted. */
+  folderGone: () => Error;
   onUploaded: () => void;
   onError: (error: unknown) => void;
 }
@@ -50,6 +52,8 @@ interface Batch {
   identical: number;
   /** True once all files have been discovered. */
   isScanned: boolean;
+  /** Folders that were moved or deleted since the batch started. Files that are queued later must avoid them. */
+  goneFolders: Set<string>;
 }
 
 interface QueuedFile extends Upload {
@@ -121,7 +125,16 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     const id = crypto.getRandomValues(new Uint32Array(2)).join("-");
     const names = topLevelNames(source);
     const { handles } = source;
-    const batch: Batch = { id, target, names, handles, remaining: 0, identical: 0, isScanned: false };
+    const batch: Batch = {
+      id,
+      target,
+      names,
+      handles,
+      remaining: 0,
+      identical: 0,
+      isScanned: false,
+      goneFolders: new Set(),
+    };
     if (batches.size === 0) resetTotals();
     batches.add(batch);
     // Adding the same files again resumes an interrupted batch.
@@ -181,9 +194,10 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     for (const [index, { path, file }] of files.entries()) {
       const entry = entries[index];
       if (!file && entry) skipIdentical(batch, path);
+      else if (!file && isInGoneFolder(batch, path)) markDone(batch);
       else if (!file) emptyFolders.push(path);
       else if (entry) existing.push({ path, file, entry });
-      else enqueue(batch, path, file, 0);
+      else enqueueOrReject(batch, path, file, 0);
     }
     if (emptyFolders.length > 0) {
       await retry(() => deps.createFolders(batch.target.project, emptyFolders)).catch(deps.onError);
@@ -230,12 +244,12 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       if (resolution === "skip") {
         markDone(batch);
       } else if (resolution === "replace" && entry.type !== "folder") {
-        enqueue(batch, path, file, entry.version);
+        enqueueOrReject(batch, path, file, entry.version);
       } else {
         // A file never replaces a folder, so in that case, too, the file is uploaded under a free name.
         try {
           const freePath = await findFreePath(lookup, batch.target.project, path, file);
-          if (freePath) enqueue(batch, freePath, file, 0);
+          if (freePath) enqueueOrReject(batch, freePath, file, 0);
           else markDone(batch);
         } catch (error) {
           reject({ batch, path, file }, error);
@@ -247,6 +261,11 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   /** Compares files with the server again, and then uploads, skips or prompts. */
   async function recheck(batch: Batch, files: WalkedFile[]) {
     await skipOrPrompt(batch, await enqueueNew(batch, files));
+  }
+
+  function enqueueOrReject(batch: Batch, path: string, file: File, replaces: number) {
+    if (isInGoneFolder(batch, path)) reject({ batch, path, file }, deps.folderGone());
+    else enqueue(batch, path, file, replaces);
   }
 
   function enqueue(batch: Batch, path: string, file: File, replaces: number) {
@@ -331,15 +350,19 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   }
 
   /**
-   * Handles a folder that has left `path` in the project with one of the `projectNames`. Its remaining files go to
-   * the path `destination`, or are rejected if that is an error. Otherwise they would recreate the folder, where
-   * the wrong people may see them.
+   * Handles a folder that has left `path` in the project with one of the `projectNames`. Its queued files go to
+   * `destination`. Without one they are rejected, like the files that are not queued yet. Otherwise they would
+   * recreate the folder, where the wrong people may see them.
    */
-  function followFolder(projectNames: string[], path: string, destination: string | Error) {
+  function followFolder(projectNames: string[], path: string, destination?: string) {
+    for (const { target, goneFolders } of batches) {
+      if (projectNames.includes(target.project)) goneFolders.add(path);
+    }
+
     const isInside = (file: QueuedFile) =>
       projectNames.includes(file.project) && file.path.startsWith(`${path}/`);
     for (const file of [...smallFiles, ...largeFiles, ...inFlight.keys()].filter(isInside)) {
-      if (destination instanceof Error) file.error = destination;
+      if (destination === undefined) file.error = deps.folderGone();
       else file.path = destination + file.path.slice(path.length);
       inFlight.get(file)?.abort();
     }
@@ -357,6 +380,8 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     const files = rejected();
     setRejected([]);
     for (const batch of new Set(files.map((file) => file.batch))) {
+      // The user has seen the reason, and wants the files at their old path.
+      batch.goneFolders.clear();
       const ofBatch = files.filter((file) => file.batch === batch);
       await recheck(batch, ofBatch);
     }
@@ -486,6 +511,13 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     resumeInterrupted,
     dismissInterrupted,
   };
+}
+
+function isInGoneFolder({ goneFolders }: Batch, path: string): boolean {
+  for (let folder = parentOf(path); folder; folder = parentOf(folder)) {
+    if (goneFolders.has(folder)) return true;
+  }
+  return false;
 }
 
 /** Records that a file is on the server, so that the user need not add it again after an interruption. */

@@ -1,1 +1,0 @@
-import{On as e,Pn as t,_r as n}from"./index-ogNkmfQ4.js";function r(){return n(()=>location.replace(`${e}/index.php/f/${encodeURIComponent(t().segments[1]??`0`)}`)),null}export{r as default};

@@ -1,0 +1,39 @@
+// Says in a folder's header who can read the folder, or a part of it.
+
+import { Show } from "solid-js";
+import type { Project, Readers } from "../api/types";
+import { Icon } from "../components/icon";
+import { coreTexts } from "../i18n";
+import { pageUrl } from "../router";
+import { createReaders } from "./create-readers";
+
+const texts = () => coreTexts().files.folderHeader;
+
+export default function Audience(props: { project: Project; path: string }) {
+  const { readers } = createReaders(() => ({ project: props.project.id, path: props.path }));
+  return (
+    <Show when={readers()}>
+      {(readers) => (
+        <a class="link row" href={pageUrl("projects", props.project.id)}>
+          <Icon name={isPrivate(readers()) ? "lock" : "people"} small />
+          {describe(readers())}
+          {props.project.role === "owner" && ` · ${texts().manage}`}
+        </a>
+      )}
+    </Show>
+  );
+}
+
+const isPrivate = (readers: Readers) => readers.members_only && readers.members.length === 1;
+
+function describe(readers: Readers): string {
+  if (isPrivate(readers)) return texts().onlyYou;
+  const { members, invites, links, omitted_links } = readers;
+  const linkCount = links.filter(({ kind }) => kind !== "upload").length + omitted_links;
+  const parts = [
+    texts().members(members.length),
+    invites.length > 0 && texts().invites(invites.length),
+    linkCount > 0 && texts().links(linkCount),
+  ];
+  return parts.filter(Boolean).join(" · ");
+}
