@@ -13,7 +13,7 @@ use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::{FileDescriber, change_token};
 use larder_api_common::Failure;
 use larder_core::{
-    DrivePath, Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result, Timestamp,
+    DrivePath, Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result, Timestamp, existing,
     name_text, stop,
 };
 use larder_drive::{Drive, ListStart, MonthCounts, SortBy, SortOrder};
@@ -99,28 +99,32 @@ const MAX_FULL_SCAN_ENTRIES: usize = 100_000;
 pub(crate) const LOOKUP_BODY_BYTES: usize = 1 << 20;
 /// Memory needed for the paths, and for the entries both as values and as text.
 pub(crate) const LOOKUP_MEMORY_BYTES: usize = 6 * LOOKUP_BODY_BYTES;
-/// Maximum number of paths per request.
+/// Maximum number of paths and IDs per request.
 const MAX_PATHS: usize = 1000;
 
-/// Paths to look up.
+/// Files and folders to look up, at most 1,000 in all.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PathsToFind {
-    /// Up to 1,000 paths in the project.
+    /// Paths in the project.
+    #[serde(default)]
     paths: Vec<String>,
+    /// The IDs of files and folders, which are found wherever they have moved within the project.
+    #[serde(default)]
+    ids: Vec<String>,
 }
 
 /// The result of a path lookup.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct EntriesFound {
-    /// A file, a folder or null for each path, in the same order.
+    /// A file, a folder or null for each path and then for each ID, in the same order.
     items: Vec<Option<FileEntry>>,
 }
 
-/// Looks up the paths in the request body.
+/// Looks up the paths and IDs in the request body.
 pub(crate) fn find(call: &ApiCall) -> HandlerResult {
-    let PathsToFind { paths } = call.json()?;
-    if paths.len() > MAX_PATHS {
+    let PathsToFind { paths, ids } = call.json()?;
+    if paths.len() + ids.len() > MAX_PATHS {
         return Err(Failure::invalid(
             "paths",
             format_args!("expected at most {MAX_PATHS}"),
@@ -144,6 +148,29 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
                 _ => return Err(error.into()),
             },
         }
+    }
+
+    // Unlike the paths, these are not limited by the size of the request.
+    let mut path_bytes = 0;
+    for text in &ids {
+        stop::check()?;
+        let entry = if let Ok(id) = text.parse().map(NodeId)
+            && let Some(node) = existing(handle.drive.node(id))?
+            && let Some(path) = existing(handle.drive.path_of(id))?
+        {
+            Some(describer.entry(&path, &node)?)
+        } else {
+            None
+        };
+
+        path_bytes += entry.as_ref().map_or(0, |entry| entry.path.len());
+        if path_bytes > LOOKUP_BODY_BYTES {
+            return Err(Failure::invalid(
+                "ids",
+                "their paths are too long: ask for fewer",
+            ));
+        }
+        items.push(entry);
     }
     Ok(Reply::ok(&EntriesFound { items }))
 }

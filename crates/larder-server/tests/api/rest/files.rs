@@ -159,6 +159,31 @@ fn large_files_report_the_hash_of_their_current_content() {
 }
 
 #[test]
+fn an_id_finds_a_moved_file_but_not_a_deleted_one() {
+    let world = World::new();
+    let ed = caller(&world, "ed");
+    let post = |path: &str, body: Value| {
+        let line = format!("POST /api/projects/home/{path}");
+        send(&world, Ok(&ed), &line, &[], &body)
+    };
+    world.put(ROOT, "a", b"123");
+    let id = post("entries/lookup", json!({"paths": ["a"]})).json()["items"][0]["id"].clone();
+    let find = || post("entries/lookup", json!({"ids": [id, "999999", "x"]})).json();
+
+    let rename = json!({"op": "rename", "path": "a", "to": "b"});
+    post("changes", json!({"deltas": [rename]}));
+    world.put(ROOT, "a", b"another file");
+    let found = find();
+    assert_eq!(found["items"][0]["path"], "b");
+    assert_eq!([&found["items"][1], &found["items"][2]], [&Value::Null; 2]);
+
+    let delete = json!({"op": "delete", "path": "b"});
+    post("changes", json!({"deltas": [delete]}));
+    assert_eq!(find()["items"], json!([null, null, null]));
+    post("entries/lookup", json!({"ids": vec!["1"; 1001]})).assert_problem(400, "invalid");
+}
+
+#[test]
 fn paths_can_be_looked_up_in_a_batch() {
     let world = World::new();
     let vic = caller(&world, "vic");
