@@ -15,6 +15,7 @@ mod two_servers;
 mod upgrade;
 mod server {
     mod busy_file;
+    mod cache_control;
     mod clients;
     mod crash;
     mod desktop;
@@ -24,6 +25,7 @@ mod server {
     mod files;
     mod hostile_http;
     mod hostile_member;
+    mod link_rules;
     mod litmus;
     pub mod maintenance;
     pub mod nextcloud;
@@ -33,6 +35,7 @@ mod server {
     mod rest;
     mod rooms;
     mod schema;
+    mod shared_photos;
     pub mod shares;
     mod shown_folders;
     mod small_machine;

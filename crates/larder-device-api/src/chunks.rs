@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 /// A chunk never changes, because its ID is its hash. `private` stops shared caches from serving it
 /// to users without access.
-const IMMUTABLE: HeaderValue = HeaderValue::from_static("private, immutable, max-age=31536000");
+const IMMUTABLE: HeaderValue =
+    HeaderValue::from_static("private, immutable, max-age=31536000, no-transform");
 
 /// Sends one chunk.
 pub(crate) async fn send_chunk(
@@ -100,6 +101,7 @@ pub(crate) async fn send_batch(
     let prepare = move || {
         let pin = shared.drive.commits().pin_snapshot();
         let referenced = if node == NodeId::ROOT {
+            shared.drive.chunks().verify_possession(&ids)?;
             let missing = shared.drive.chunks().missing(&ids)?;
             ids.iter()
                 .filter(|id| !id.is_hole() && !missing.contains(id))
@@ -223,7 +225,10 @@ fn frames_response(service: &Service, frames: Frames, length: Option<u64>) -> Re
         header::CONTENT_TYPE,
         HeaderValue::from_static(response::BYTES),
     );
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(
+        header::CACHE_CONTROL,
+        HeaderValue::from_static("no-store, no-transform"),
+    );
     if let Some(length) = length {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }

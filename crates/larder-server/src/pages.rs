@@ -131,9 +131,9 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     };
 
     let cache_control = if asset.is_immutable {
-        "public, max-age=31536000, immutable"
+        "public, max-age=31536000, immutable, no-transform"
     } else {
-        "no-cache"
+        "no-cache, no-transform"
     };
     let asset_headers = [
         (header::CONTENT_TYPE, asset.media_type),

@@ -117,7 +117,7 @@ fn rejected_file_requests_are_sandboxed_too() {
         assert!(policy.starts_with("sandbox"), "{status}: {policy}");
         assert_eq!(
             response.header("cache-control"),
-            Some("no-cache"),
+            Some("private, no-cache, no-transform"),
             "{status}"
         );
         assert_eq!(

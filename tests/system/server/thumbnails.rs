@@ -89,7 +89,7 @@ fn thumbnails_are_cacheable_jpegs() {
     let stored = get("/dav/home/a%20b.gif?thumb=256");
     assert_eq!(
         (stored.header("cache-control"), &stored.body),
-        (Some("no-cache"), &thumbnail.body)
+        (Some("private, no-cache, no-transform"), &thumbnail.body)
     );
 
     for (path, status) in [

@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 /// The Cache-Control value for requests that identify the file's content in the `v` parameter. The
 /// thumbnail of a given content never changes, so browsers may cache it without revalidating.
-const CACHE_FOREVER: HeaderValue = HeaderValue::from_static("private, max-age=31536000, immutable");
+const CACHE_FOREVER: HeaderValue =
+    HeaderValue::from_static("private, max-age=31536000, immutable, no-transform");
 /// The PNG signature. All other thumbnails are JPEG.
 const PNG_SIGNATURE: &[u8] = b"\x89PNG";
 

@@ -26,7 +26,7 @@ fn assert_security_headers(response: &TestResponse, description: &str) {
     );
     assert_eq!(
         response.header("cache-control"),
-        Some("no-cache"),
+        Some("private, no-cache, no-transform"),
         "{description}"
     );
     let policy = response

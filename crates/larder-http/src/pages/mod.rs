@@ -57,10 +57,11 @@ const NO_REFERRER: &str = "no-referrer";
 /// if they came from another site. See WHATWG Fetch, "append a request `Origin` header".
 const SAME_ORIGIN: &str = "same-origin";
 /// Makes browsers revalidate before showing a cached response, because the password may have
-/// changed in the meantime.
-const NO_CACHE: &str = "no-cache";
-/// Keeps caches from serving one client's page to another.
-const NO_STORE: &str = "no-store";
+/// changed in the meantime. Proxies may neither store nor change the response. Without that,
+/// Cloudflare keeps copies of photos, and rewrites the email addresses in HTML files.
+const NO_CACHE: &str = "private, no-cache, no-transform";
+/// Keeps browsers from storing the response too.
+const NO_STORE: &str = "no-store, no-transform";
 
 /// The kind of an HTML page, which determines its security headers.
 ///
@@ -131,9 +132,6 @@ pub fn harden(headers: &mut HeaderMap) {
 /// unchanged.
 pub fn harden_file(headers: &mut HeaderMap) {
     add_missing(headers, const { HeaderValue::from_static(FILE_POLICY) });
-    headers
-        .entry(header::CACHE_CONTROL)
-        .or_insert(const { HeaderValue::from_static(NO_CACHE) });
 }
 
 /// Adds security headers to a response for a share link visitor. Unlike [`harden_file`], it sets
@@ -148,7 +146,8 @@ pub fn harden_shared_file(headers: &mut HeaderMap) {
 
 fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
     // These are constants so that their characters are not validated again for every response.
-    const ALWAYS: [(HeaderName, HeaderValue); 3] = [
+    const ALWAYS: [(HeaderName, HeaderValue); 4] = [
+        (header::CACHE_CONTROL, HeaderValue::from_static(NO_CACHE)),
         (
             header::X_CONTENT_TYPE_OPTIONS,
             HeaderValue::from_static("nosniff"),

@@ -375,7 +375,7 @@ fn a_single_chunk_is_sent_plain_and_cacheable() {
     assert_eq!(response.header("etag"), Some(format!("\"{id}\"").as_str()));
     assert_eq!(
         response.header("cache-control"),
-        Some("private, immutable, max-age=31536000")
+        Some("private, immutable, max-age=31536000, no-transform")
     );
     let path = format!("/api/v1/projects/home{path}");
     let tag = format!("\"{id}\"");
