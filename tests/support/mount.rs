@@ -2,7 +2,7 @@
 
 use larder_core::{DrivePath, Name, Node, NodeId};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
-use larder_fuse::{FuseMount, FuseOptions};
+use larder_fuse::{FuseMount, FuseOptions, LocalUsers};
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
@@ -65,6 +65,10 @@ impl TestMount {
             return None;
         }
         let mut options = FuseOptions::new("larder-test");
+        // Tests that run as root also act as other users.
+        if super::is_root() {
+            options.users = LocalUsers::All;
+        }
         change(&mut options);
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let mounted =

@@ -38,6 +38,7 @@ mod content;
 mod dir_cursor;
 mod errno;
 mod listing;
+mod local_users;
 mod mount;
 mod moved_nodes;
 mod mover;
@@ -60,6 +61,7 @@ mod views;
 mod writers;
 mod xattrs;
 
+pub use local_users::LocalUsers;
 pub use mount::attach::{is_available, may_mount};
 pub use mount::bind::bind_mount;
 pub use mount::mount_stack::{MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned};
@@ -112,9 +114,8 @@ pub trait ThumbnailProvider: std::fmt::Debug + Send + Sync {
 pub struct FuseOptions {
     /// The source string, shown verbatim in `/proc/mounts`.
     pub source: String,
-    /// Allows access by users other than the mounting user, subject to the usual permission checks.
-    /// Non-root users need `user_allow_other` in /etc/fuse.conf to set this.
-    pub allow_other: bool,
+    /// Who can enter the mount, subject to the usual permission checks.
+    pub users: LocalUsers,
     /// Shows the stored owners, and has the kernel enforce owners, modes and ACLs. If false,
     /// everything appears to belong to the mounting user, and anyone with access to the mount may
     /// do whatever the drive allows.
@@ -165,14 +166,13 @@ impl FuseOptions {
 }
 
 impl Default for FuseOptions {
-    /// Returns defaults for the current user. A mount made by root is shared with other users.
-    /// Files in the drive grant no privileges on this machine.
+    /// Returns defaults for the current user, who alone can enter the mount. Files in the drive
+    /// grant no privileges on this machine.
     fn default() -> Self {
-        let is_root = rustix::process::geteuid().is_root();
         let source = "larder".to_owned();
         Self {
             source,
-            allow_other: is_root,
+            users: LocalUsers::Mounter,
             default_permissions: true,
             on_close: None,
             allow_idmap: false,
@@ -192,7 +192,7 @@ impl Default for FuseOptions {
     }
 }
 
-/// Changes the options of an existing mount, except `allow_other` and `sync`. Requires root.
+/// Changes the options of an existing mount, except `users` and `sync`. Requires root.
 ///
 /// # Errors
 /// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the

@@ -1,6 +1,5 @@
 //! The lifecycle of a mount: starting its threads, subscribing to changes, and unmounting.
 
-use crate::FuseOptions;
 use crate::adapter::Adapter;
 use crate::mount::mount_point::MountPoint;
 use crate::mount::mount_stack::Attached;
@@ -14,6 +13,7 @@ use crate::threads::poller::Poller;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::SharedState;
 use crate::views::{MountContent, ProjectFolders, Views, thread};
+use crate::{FuseOptions, LocalUsers};
 use fuser::Session;
 use larder_core::{Error, Result};
 use larder_drive::{InodeTarget, Mount};
@@ -104,7 +104,8 @@ pub fn spawn(
     served
 }
 
-/// Serves a mount of `content` that root made at `mountpoint`, a path without symbolic links.
+/// Serves a mount of `content` that root made at `mountpoint`, a path without symbolic links. It
+/// admits the group of this process, unless `options` admit everyone.
 pub fn serve_passed(
     content: impl Into<MountContent>,
     passed: PassedMount,
@@ -138,6 +139,9 @@ fn serve(
     let mut shared = SharedState::new(options);
     if is_passed {
         shared.owners = Owners::shared();
+        if options.users != LocalUsers::All {
+            shared.users = LocalUsers::Group(rustix::process::getgid().as_raw());
+        }
     }
     let views = Arc::new(Views::new(&content, shared, options)?);
 

@@ -13,7 +13,7 @@ use crate::threads::blocking_pool::{self, BlockingPool};
 use crate::trash_folders::{ShownItem, TrashNode, Trashes};
 use crate::unlinked_inodes::UnlinkedInodes;
 use crate::writers::Writers;
-use crate::{FolderCommand, FuseOptions, ProjectMover, ThumbnailProvider};
+use crate::{FolderCommand, FuseOptions, LocalUsers, ProjectMover, ThumbnailProvider};
 use fuser::{FileAttr, INodeNo};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber};
 use larder_drive::{Drive, Inode, InodeTarget, Mount, Usage, privileges};
@@ -41,6 +41,7 @@ pub(crate) struct SharedState {
     /// as if the connection had been aborted.
     pub(crate) is_disconnected: Arc<AtomicBool>,
     pub(crate) owners: Owners,
+    pub(crate) users: LocalUsers,
     /// See [`FuseOptions::allow_idmap`].
     pub(crate) allows_idmap: bool,
     /// The handler for user commands.
@@ -55,6 +56,7 @@ impl SharedState {
             requests: options.requests.clone(),
             is_disconnected: Arc::default(),
             owners: Owners::from_options(options),
+            users: options.users,
             allows_idmap: options.allow_idmap,
             command: options.command,
         }
@@ -275,10 +277,21 @@ impl View {
         if has_set_id_bits && !self.may_have_privileges() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }
-        self.shared.owners.apply(FileAttr {
+        let stat = self.shared.owners.apply(FileAttr {
             ino: INodeNo(inode.0),
             ..to_file_attr(node)
-        })
+        });
+        if self.is_restricted_top_folder(node.id) {
+            return self.shared.users.restrict_top_folder(stat);
+        }
+        stat
+    }
+
+    /// Returns true for the folder at the mount point, if its mode has to keep other users out.
+    pub(crate) fn is_restricted_top_folder(&self, id: NodeId) -> bool {
+        id == NodeId::ROOT
+            && matches!(self.shared.users, LocalUsers::Group(_))
+            && !matches!(self.place, Place::Project(_))
     }
 
     /// Returns the node of `inode` for a request that modifies it. Fails for an inode whose content

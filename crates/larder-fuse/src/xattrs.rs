@@ -91,9 +91,13 @@ impl View {
 
         // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is
         // returned here.
-        Ok(Acl::decode(&value)?
-            .with_mode(self.mount.inode_node(Inode(ino))?.mode)
-            .encode())
+        let node = self.mount.inode_node(Inode(ino))?;
+        let mode = if self.is_restricted_top_folder(node.id) {
+            self.attr(&node).perm
+        } else {
+            node.mode
+        };
+        Ok(Acl::decode(&value)?.with_mode(mode).encode())
     }
 
     /// Returns the names, each followed by a NUL, as in listxattr(2).

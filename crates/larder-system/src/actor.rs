@@ -38,6 +38,26 @@ pub fn home_directory(name: &str) -> Option<PathBuf> {
     find_account(|account| account.name == name).map(|account| account.home)
 }
 
+/// Returns the ID of the local group `name`, if this process's user namespace has that ID.
+pub fn group_id(name: &str) -> Option<u32> {
+    // Source: group(5).
+    let groups = std::fs::read_to_string("/etc/group").ok()?;
+    let mut entries = groups.lines().map(|line| line.split(':'));
+    let mut fields = entries.find(|fields| fields.clone().next() == Some(name))?;
+    let gid: u32 = fields.nth(2)?.parse().ok()?;
+
+    // Each line has the first ID of a range, the same outside the namespace, and the length. A
+    // kernel without user namespaces lacks the file. Source: user_namespaces(7).
+    let Ok(ranges) = std::fs::read_to_string("/proc/self/gid_map") else {
+        return Some(gid);
+    };
+    let is_mapped = ranges.lines().any(|line| {
+        let numbers: Vec<u32> = line.split_whitespace().flat_map(str::parse).collect();
+        matches!(numbers[..], [first, _, length] if gid >= first && gid - first < length)
+    });
+    is_mapped.then_some(gid)
+}
+
 /// An entry of `/etc/passwd`.
 struct Account {
     name: String,

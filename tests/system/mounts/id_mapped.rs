@@ -88,7 +88,7 @@ fn mount_works_as_a_volume_in_a_user_namespace() {
     let world = World::start_in(
         TestEnv::new()
             .with_mount(TIMEOUT_S)
-            .with_args(&["-o", "allow_idmap"]),
+            .with_args(&["-o", "allow_idmap,allow_other"]),
     );
     let mount = world.server_env.project_root();
     use_as_volume(&mount);
@@ -105,7 +105,7 @@ fn mount_works_as_a_volume_in_a_user_namespace() {
     .stdout;
     assert_eq!(modes, "4777\n777\n");
 
-    let device = world.device_with_args(&["-o", "allow_idmap"]);
+    let device = world.device_with_args(&["-o", "allow_idmap,allow_other"]);
     fs::create_dir(device.path("device")).expect("the folder is created");
     use_as_volume(&device.path("device"));
     device.push();

@@ -1,5 +1,5 @@
-//! Tests what other users of the machine can do through mounts: only what the modes of the files
-//! allow.
+//! Tests which other users of the machine can enter a mount, and that they can do only what the
+//! modes of the files allow.
 
 #![cfg(target_os = "linux")]
 
@@ -239,6 +239,123 @@ fn root_mounts_for_an_unprivileged_server() {
     );
 }
 
+/// Returns true if a user whose only supplementary group is `group` can read `file`.
+fn member_can_read(group: u32, file: &Path) -> bool {
+    let id = OTHER_UID.to_string();
+    let mut cat = Command::new("setpriv");
+    cat.args([
+        "--reuid",
+        &id,
+        "--regid",
+        &id,
+        "--groups",
+        &group.to_string(),
+        "cat",
+    ]);
+    support::process::run(cat.arg(file), 60).code() == 0
+}
+
+#[test]
+fn roots_mount_of_a_service_admits_only_the_group_of_the_service() {
+    if !can_act_as_others() {
+        return;
+    }
+    let unprivileged = UnprivilegedServer::new();
+    let mount_point = unprivileged.env.mount_point();
+    let letter = mount_point.join("letter");
+    let readers = || [SERVER_UID, OTHER_UID].map(|group| member_can_read(group, &letter));
+    let server = unprivileged.start();
+    unprivileged.mount_at(&mount_point, "defaults").ok();
+    fs::write(&letter, "dear").expect("root writes");
+    fs::set_permissions(&letter, fs::Permissions::from_mode(0o644)).expect("mode was changed");
+    assert_eq!(readers(), [true, false]);
+
+    // Neither the mode nor an ACL of the project's root opens the mount.
+    fs::set_permissions(&mount_point, fs::Permissions::from_mode(0o777)).expect("mode was changed");
+    assert_eq!(readers(), [true, false]);
+    if missing_requirement(false, &["setfacl"]).is_none() {
+        let mut setfacl = Command::new("setfacl");
+        support::process::run(setfacl.args(["-m", "u:1:rx,o:rx"]).arg(&mount_point), 60).ok();
+        assert_eq!(readers(), [true, false]);
+    }
+
+    // All mount points of a drive have the same users.
+    let other = Watchdog::start(&unprivileged.env.path("other"), TIME_LIMIT_S);
+    fs::create_dir(other.point()).expect("the folder is created");
+    let refused = unprivileged.mount_at(other.point(), "allow_other");
+    assert!(refused.stderr.contains("for one group only"), "{refused}");
+
+    signal(server.id(), libc::SIGKILL);
+    drop(server);
+    let server = unprivileged.start();
+    assert!(
+        eventually(|| fs::read(&letter).is_ok()),
+        "not mounted again"
+    );
+    assert_eq!(readers(), [true, false]);
+    signal(server.id(), libc::SIGTERM);
+    assert!(server.exit_status().success());
+    assert!(eventually(|| !is_mounted(&mount_point)), "a mount is left");
+}
+
+/// Runs root's server three times: on a machine without the group `larder`, with it, and after a
+/// crash. A private mount namespace replaces /etc/group.
+const ROOT_SERVER_SCRIPT: &str = r#"
+    set -eux
+    refused() { if "$@"; then exit 1; fi; }
+    as_member() { group=$1; shift; setpriv --reuid 65534 --regid 65534 --groups $group "$@"; }
+    up() { ./larder up --daemon --data data --listen 127.0.0.1:0 "$@"; }
+    trap './larder stop --data data || true' EXIT
+    umask 022; chmod 755 .; mkdir mnt
+    echo root:x:0: >group; mount --bind group /etc/group
+
+    up mnt
+    echo dear >mnt/home/letter
+    refused as_member 4242 cat mnt/home/letter
+    ./larder stop --data data
+
+    echo larder:x:4242: >>group
+    check() {
+        as_member 4242 cat mnt/home/letter
+        refused as_member 4243 cat mnt/home/letter
+        refused as_member 4243 ls mnt
+    }
+    up mnt
+    check
+    kill -9 $(./larder status --data data --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p')
+    for try in $(seq 600); do stat -f mnt >/dev/null 2>&1 || break; sleep 0.1; done
+    up --no-mount
+    for try in $(seq 600); do ! test -e mnt/home/letter || break; sleep 0.1; done
+    check
+    ./larder stop --data data
+
+    up mnt -o allow_other
+    as_member 4243 cat mnt/home/letter
+"#;
+
+#[test]
+fn roots_own_mount_admits_the_group_larder_and_others_only_on_request() {
+    if !can_act_as_others() {
+        return;
+    }
+    let env = TestEnv::new();
+    env.copy_binary();
+    let mut command = Command::new("unshare");
+    command
+        .args([
+            "--mount",
+            "--propagation",
+            "private",
+            "sh",
+            "-c",
+            ROOT_SERVER_SCRIPT,
+        ])
+        .current_dir(env.path(""))
+        .env("HOME", env.path("home"))
+        .env("LARDER_ADMIN_PASSWORD", PASSWORD);
+    support::process::run(&mut command, TIME_LIMIT_S).ok();
+}
+
 #[test]
 fn root_mount_survives_a_server_crash() {
     if !can_act_as_others() {
@@ -288,7 +405,7 @@ fn two_root_mount_points_share_one_mount_even_after_a_crash() {
     fs::create_dir(other.point()).expect("the folder is created");
     let server = unprivileged.start();
     unprivileged.mount().ok();
-    unprivileged.mount_at(other.point(), "ro").ok();
+    unprivileged.mount_at(other.point(), "ro,allow_other").ok();
     let device = |dir: &Path| fs::metadata(dir).expect("it is mounted").dev();
     assert_eq!(device(&mount_point), device(other.point()));
     fs::write(mount_point.join("kept"), "kept").expect("root writes");

@@ -74,7 +74,9 @@ fn pjdfstest_passes_as_on_ext4() {
     if let Some(reason) = missing_requirement(true, &["cc"]) {
         return skip(&reason);
     }
-    let env = TestEnv::new().with_mount(TIMEOUT_S + 60);
+    let env = TestEnv::new()
+        .with_mount(TIMEOUT_S + 60)
+        .with_args(&["-o", "allow_other"]);
     let server = env.start();
     let configuration = env.path("pjdfstest.toml");
     std::fs::write(&configuration, CONFIGURATION).expect("the file is written");

@@ -105,8 +105,12 @@ fn semantics_examples_hold_everywhere() {
         return skip("only root can change owners");
     }
     assert!(examples().len() > 10, "the page has examples");
-    let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_SECS));
-    let device = world.device_with_args(&["-o", "default_permissions"]);
+    let world = World::start_in(
+        TestEnv::new()
+            .with_mount(TIMEOUT_SECS)
+            .with_args(&["-o", "allow_other"]),
+    );
+    let device = world.device_with_args(&["-o", "allow_other,default_permissions"]);
     let disk = tempfile::tempdir().expect("the temporary folder is created");
     let password = PASSWORD.replace(' ', "%20");
     let url = format!(

@@ -9,7 +9,7 @@ use super::protocol::{ControlRequest, MountPoint};
 use crate::drive::mount_table;
 use crate::drive::mounts::{REPLACE_DEAD_OPTION, parse_options};
 use larder_core::{Error, Result};
-use larder_fuse::{FuseOptions, MountRequest, PassedMount};
+use larder_fuse::{LocalUsers, MountRequest, PassedMount};
 use std::ffi::OsString;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -40,7 +40,7 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     else {
         return Ok(Handover::NotNeeded);
     };
-    let (server_pid, server_uid) =
+    let (server_pid, server_uid, server_gid) =
         larder_fuse::credentials(stream.as_fd()).map_err(|e| Error::io("control socket", e))?;
     if server_uid == rustix::process::getuid().as_raw() || !larder_fuse::may_mount() {
         return Ok(Handover::NotNeeded);
@@ -58,10 +58,10 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
             mount_point_options.extend(dead_mount.remount_options());
         }
     }
-    let parsed = FuseOptions {
-        allow_other: true,
-        ..parse_options(source, &mount_point_options)?
-    };
+    let mut parsed = parse_options(source, &mount_point_options)?;
+    if parsed.users != LocalUsers::All {
+        parsed.users = LocalUsers::Group(server_gid);
+    }
 
     if let Some(existing_mount) = mount_table::live(source)? {
         larder_fuse::bind_mount(&existing_mount.dir, dir, &parsed)?;

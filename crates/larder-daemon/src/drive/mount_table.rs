@@ -5,7 +5,7 @@
 //! The source is therefore trusted only for mounts created by root or by the current user.
 
 use larder_core::{Error, Result};
-use larder_fuse::{FS_TYPE, unescape_path};
+use larder_fuse::{FS_TYPE, LocalUsers, unescape_path};
 use larder_system::source::{MountSource, Scope};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -33,7 +33,11 @@ impl MountEntry {
     /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Those
     /// two grant privileges, so they have to be requested again.
     pub fn remount_options(&self) -> Vec<String> {
-        let has_option = |name: &&str| self.options.iter().any(|option| option == name);
+        let has_option = |name: &&str| match *name {
+            // The kernel also lists this option for a mount that admits only one group.
+            "allow_other" => LocalUsers::of_mount(&self.options) == LocalUsers::All,
+            name => self.options.iter().any(|option| option == name),
+        };
         let preserved = [
             "ro",
             "rw",

@@ -9,8 +9,9 @@ use super::open_drive::OpenDrive;
 use larder_core::{Error, Result};
 use larder_device::origin_file::OriginFile;
 use larder_fuse::{
-    FolderCommand, FuseMount, FuseOptions, MountContent, PassedMount, RequestMetrics,
+    FolderCommand, FuseMount, FuseOptions, LocalUsers, MountContent, PassedMount, RequestMetrics,
 };
+use larder_system::actor::group_id;
 use larder_system::source::{MountSource, Scope};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -23,6 +24,9 @@ use tokio::sync::Notify;
 
 /// How long to wait for a mount to shut down after it was unmounted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The group whose members can enter the mounts that root makes.
+const SERVICE_GROUP: &str = "larder";
 
 /// Mount option for a mount that should only replace a dead mount of the same drive.
 pub const REPLACE_DEAD_OPTION: &str = "x-larder.again";
@@ -514,9 +518,9 @@ pub fn remount_dead_mounts(mounts: &Mounts, opened: &OpenDrive) {
 
 /// Parses options as passed on by mount(8), skipping those meant for mount(8) itself.
 ///
-/// In a mount of a server's project, the kernel only checks permissions if `default_permissions` is
-/// given. Without it, anyone who can access the mount has the user's full access, so even root must
-/// share the mount explicitly with `allow_other`.
+/// Without `allow_other`, root's mount admits the group `larder`, but only if the kernel checks
+/// permissions. In a mount of a server's project, that takes `default_permissions`. Otherwise,
+/// anyone who could enter the mount would have the user's full access.
 ///
 /// # Errors
 /// `Invalid` for an unknown option, and errors from [`OriginFile::read`].
@@ -533,7 +537,7 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<FuseOptions> {
         let option = option.trim();
         match option {
             "" => {}
-            "allow_other" => parsed.allow_other = true,
+            "allow_other" => parsed.users = LocalUsers::All,
             "default_permissions" => parsed.default_permissions = true,
             "allow_idmap" => {
                 parsed.allow_idmap = true;
@@ -557,10 +561,13 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<FuseOptions> {
         }
     }
 
-    // `allow_other` is on by default for root, so check whether it was given explicitly.
-    let is_shared = options.iter().any(|option| option.trim() == "allow_other");
-    if !parsed.default_permissions && !is_shared {
-        parsed.allow_other = false;
+    if parsed.users == LocalUsers::Mounter
+        && parsed.default_permissions
+        && rustix::process::getuid().is_root()
+        && larder_fuse::may_mount()
+        && let Some(group) = group_id(SERVICE_GROUP)
+    {
+        parsed.users = LocalUsers::Group(group);
     }
     Ok(parsed)
 }
@@ -584,7 +591,7 @@ mod tests {
     #[test]
     fn suid_and_dev_need_an_explicit_option() {
         let defaults = parse("defaults,allow_other").expect("the options are valid");
-        assert!(!defaults.suid && !defaults.dev && defaults.allow_other);
+        assert!(!defaults.suid && !defaults.dev && defaults.users == LocalUsers::All);
         for (suid, dev) in [("suid", "dev"), ("allow_suid", "allow_dev")] {
             assert!(
                 parse(suid).expect("suid is valid").suid && parse(dev).expect("dev is valid").dev

@@ -4,9 +4,9 @@
 //! fuser's own mount support is not used, because it does not distinguish a busy mount point from a
 //! missing one, and does not escape commas in the source.
 
-use crate::FuseOptions;
 use crate::mount::mount_point::MountPoint;
 use crate::mount::mountinfo::DeviceNumber;
+use crate::{FuseOptions, LocalUsers};
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
@@ -101,14 +101,9 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
     let device = rustix::fs::open("/dev/fuse", flags, Mode::empty())
         .map_err(|e| Error::io("open /dev/fuse", e.into()))?;
 
-    let user = rustix::process::getuid().as_raw();
-    let group = rustix::process::getgid().as_raw();
     let fd = device.as_raw_fd();
     // The root mode is `S_IFDIR`, in octal.
-    let mut data = format!("fd={fd},rootmode=40000,user_id={user},group_id={group}");
-    if options.allow_other {
-        data.push_str(",allow_other");
-    }
+    let mut data = format!("fd={fd},rootmode=40000,{}", options.users.mount_options());
     if options.default_permissions {
         data.push_str(",default_permissions");
     }
@@ -204,7 +199,7 @@ pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) ->
     );
     // `suid` and `dev` are omitted, because `fusermount3` never allows them for unprivileged users.
     let toggles = [
-        ("allow_other", options.allow_other),
+        ("allow_other", options.users == LocalUsers::All),
         ("default_permissions", options.default_permissions),
         ("ro", options.read_only),
         ("noexec", !options.exec),

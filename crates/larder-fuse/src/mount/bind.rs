@@ -3,10 +3,10 @@
 //! These are bind mounts of the first mount, so they share one page cache, one set of locks and one
 //! connection. With separate connections, applications would overwrite each other's writes.
 
-use crate::FuseOptions;
 use crate::mount::mount_point::MountPoint;
 use crate::mount::mountinfo::{FS_TYPE, MountEntry};
 use crate::mount::{attach, mount_stack};
+use crate::{FuseOptions, LocalUsers};
 use larder_core::{Error, Result};
 use std::path::Path;
 
@@ -79,12 +79,20 @@ fn check_compatible(first: &MountEntry, dir: &Path, options: &FuseOptions) -> Re
         return Err(Error::exists(message).with_hint(hint));
     }
     let has_option = |name: &str| first.options.iter().any(|option| option == name);
-    let hint = if options.allow_other && !has_option("allow_other") {
-        "for one user only: unmount it there first"
-    } else if options.sync && !has_option("sync") {
-        "without sync: omit that option here, or unmount it there first"
-    } else {
-        return Ok(());
+    let hint = match (LocalUsers::of_mount(&first.options), options.users) {
+        (LocalUsers::Mounter, LocalUsers::Group(_) | LocalUsers::All) => {
+            "for one user only: unmount it there first"
+        }
+        (LocalUsers::Group(_), LocalUsers::All) => {
+            "for one group only: omit allow_other here, or unmount it there first"
+        }
+        (LocalUsers::All, LocalUsers::Mounter | LocalUsers::Group(_)) => {
+            "for all local users: add allow_other here, or unmount it there first"
+        }
+        _ if options.sync && !has_option("sync") => {
+            "without sync: omit that option here, or unmount it there first"
+        }
+        _ => return Ok(()),
     };
     Err(Error::exists(format!("{message} {hint}")))
 }

@@ -161,12 +161,12 @@ impl PassedMount {
     }
 }
 
-/// Returns the process id and the user id of the peer of a socket, as the kernel reports them.
+/// Returns the process, user and group id of the peer of a socket, as the kernel reports them.
 /// Source: unix(7).
-pub fn credentials(socket: BorrowedFd<'_>) -> std::io::Result<(u32, u32)> {
+pub fn credentials(socket: BorrowedFd<'_>) -> std::io::Result<(u32, u32, u32)> {
     let credentials = rustix::net::sockopt::socket_peercred(socket)?;
     let pid = u32::try_from(credentials.pid.as_raw_nonzero().get()).map_err(|_| Errno::SRCH)?;
-    Ok((pid, credentials.uid.as_raw()))
+    Ok((pid, credentials.uid.as_raw(), credentials.gid.as_raw()))
 }
 
 #[cfg(test)]
@@ -197,7 +197,7 @@ mod tests {
                 .underlying
                 .is_none()
         );
-        let (process, user) = credentials(client.as_fd()).expect("the peer has credentials");
+        let (process, user, _) = credentials(client.as_fd()).expect("the peer has credentials");
         assert_eq!(
             (process, user),
             (std::process::id(), rustix::process::getuid().as_raw())

@@ -108,6 +108,9 @@ const LOCAL_USERS_SCRIPT: &str = r#"
         refused as $user ls /var/lib/larder
         refused as $user larder --data /var/lib/larder user list
     done
+    as sam cat /mnt/larder/Docs/dav
+    refused as max cat /mnt/larder/Docs/dav
+    refused as max ls /mnt/larder
     refused as max touch /mnt/larder/new
     refused as max rm -r /mnt/larder/Docs
     as max larder doctor >/tmp/found || true
