@@ -338,21 +338,31 @@ impl DavProjects {
     }
 
     /// Returns the name of the caller's private project, unless the caller has a project called
-    /// `name`.
+    /// `name`. If `may_create` is set, a user without a private project gets one.
     pub(crate) async fn fallback_project(
         &self,
         caller: &Caller,
         name: &str,
+        may_create: bool,
     ) -> Result<Option<String>> {
         if existing(self.open_project(caller, name).await)?.is_some() {
             return Ok(None);
         }
-        let private = self.api.run(caller, |services, caller| {
-            services.projects().private_project(&caller.user)
+        let private = self.api.run(caller, move |services, caller| {
+            let projects = services.projects();
+            let private = if may_create {
+                Some(projects.ensure_private_project(caller)?)
+            } else {
+                projects.private_project(&caller.user)?
+            };
+            match private {
+                Some(private) => services.access().visible_name(caller, private.number),
+                None => Ok(None),
+            }
         });
         Ok(private
             .await?
-            .map(|project| project.name.to_string_lossy().into_owned()))
+            .map(|name| name.to_string_lossy().into_owned()))
     }
 
     /// Returns the drive of a project. If the caller is a device with selective sync rules, the

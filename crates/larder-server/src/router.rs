@@ -33,7 +33,7 @@ use larder_core::{Error, ErrorKind};
 use larder_device_api::DeviceApi;
 use larder_rest_api::{Rest, RoomToken, carries_files, takes_password};
 use larder_rooms::Participant;
-use larder_services::{Caller, ShareLink};
+use larder_services::{Caller, ProjectNaming, ShareLink};
 use larder_system::base_path::{BasePath, is_under};
 use std::net::IpAddr;
 use std::pin::pin;
@@ -216,6 +216,7 @@ impl HttpService {
             Route::TusCreation(rest_url) => {
                 let server_url = self.guard.server_url(&request, client);
                 *request.uri_mut() = rest_url;
+                request.extensions_mut().insert(ProjectNaming::Nextcloud);
                 let response = Box::pin(self.api(request, client, connection)).await;
                 tus::with_location_prefix(response, &server_url)
             }
@@ -259,7 +260,7 @@ impl HttpService {
         {
             Ok(caller) => Caller {
                 client: Some(describe_client(client.address, request.headers())),
-                ..caller
+                ..caller.for_nextcloud()
             },
             Err(rejection) => return self.reject(&rejection, client.address),
         };
@@ -303,6 +304,7 @@ impl HttpService {
             .admit_to_files(caller, request.headers(), client, connection)
             .await
         {
+            Ok(caller) if files.is_some() => caller.for_nextcloud(),
             Ok(caller) => caller,
             Err(rejection) => return self.reject(&rejection, address),
         };
@@ -320,7 +322,8 @@ impl HttpService {
                 ))
                 .await;
                 if let Err(error) = rewritten {
-                    return self.project_error_response(&error, address);
+                    return larder_dav::error_response(error, request.method(), request.uri())
+                        .map(Body::new);
                 }
             }
             if let Some(path) = misplaced::written_path(files, &request)
@@ -558,6 +561,7 @@ impl HttpService {
             Ok(caller) => {
                 let caller = Caller {
                     client: Some(describe_client(client.address, headers)),
+                    naming: request.extensions().get().copied().unwrap_or_default(),
                     ..caller
                 };
                 let rate_check = match self.admit(&caller, headers, client.address, connection) {

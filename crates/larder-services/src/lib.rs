@@ -53,6 +53,7 @@ mod moves;
 mod outdated_devices;
 mod passwords;
 mod projects;
+mod readers;
 mod records;
 mod schedules;
 mod secrets_key;
@@ -65,12 +66,14 @@ mod transfers;
 mod uploads;
 mod user_removal;
 
-pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, authorize};
+pub use access::{
+    Access, HOME, ProjectAction, ProjectHandle, VisibleProject, authorize, is_phone_folder,
+};
 pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD, check_user_name};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{
     ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, ENROLLMENT_MESSAGE, OPERATOR,
-    RECENT_LOGIN_WINDOW, SERVER,
+    ProjectNaming, RECENT_LOGIN_WINDOW, SERVER,
 };
 pub use drives::{Drives, id_offset};
 pub use format::check_record_format;
@@ -88,10 +91,11 @@ pub use logins::{
     LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
 };
 pub use members::{ChangedMember, Members};
-pub use moves::{Mover, Moves};
+pub use moves::{CompletedMove, Mover, Moves};
 pub use outdated_devices::OutdatedDevices;
 pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
 pub use projects::{ProjectInfo, Projects};
+pub use readers::{NodeReaders, ReachingLink, Readers};
 pub use records::{
     Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerRetention, GuardRecord,
     InviteRecord, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, MemberRecord,
@@ -101,7 +105,10 @@ pub use records::{
     looks_like_token,
 };
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
-pub use shares::{ShareLinks, ShareTarget, unknown_link};
+pub use shares::{
+    DEFAULT_LINK_DAYS, LinkFate, ProjectFile, SELECTIONS_FOLDER, ShareLinks, ShareTarget,
+    SharedCopies, unknown_link,
+};
 pub use shown_folders::ShownProject;
 pub use split::is_split_committed;
 pub use tokens::{NewToken, Tokens};
@@ -231,6 +238,7 @@ pub struct Services {
     tokens: Arc<Tokens>,
     outdated_devices: OutdatedDevices,
     shares: Arc<ShareLinks>,
+    readers: Arc<Readers>,
     moves: Arc<Moves>,
     uploads: Arc<Uploads>,
     transfers: Arc<Transfers>,
@@ -258,7 +266,8 @@ impl Services {
         let idempotency = IdempotencyStore::new(&deps);
         let tokens = Tokens::new(&deps);
         let shares = ShareLinks::new(&deps, &settings.public_url);
-        let moves = Moves::new(&deps, &shares);
+        let readers = Readers::new(&deps, &shares);
+        let moves = Moves::new(&deps, &shares, &readers);
         let uploads = Uploads::new(&deps, &shares, settings.uploads);
         let transfers = Transfers::new(&deps);
         let schedules = Schedules::new(&deps, &tokens, settings.admin_only_schedules);
@@ -284,6 +293,7 @@ impl Services {
             tokens,
             outdated_devices: OutdatedDevices::default(),
             shares,
+            readers,
             moves,
             uploads,
             transfers,
@@ -368,6 +378,11 @@ impl Services {
     /// Returns the share link service.
     pub fn shares(&self) -> &ShareLinks {
         &self.shares
+    }
+
+    /// Returns the service that tells who can read a file or folder.
+    pub fn readers(&self) -> &Readers {
+        &self.readers
     }
 
     /// Returns the service that moves files between projects.

@@ -8,7 +8,7 @@ use crate::members::Members;
 use crate::passwords::random_chars;
 use crate::records::{
     Account, AuditEvent, BY_KEY, FormerRetention, MemberRecord, PRIVATE_LABEL, Precondition,
-    Prepared, ProjectRecord, RecordChanges, RecordPage, Records, Versioned, changed_names,
+    Prepared, ProjectRecord, RecordChanges, RecordPage, Records, Scopes, Versioned, changed_names,
     private_project_name, project_range, unknown_project,
 };
 use crate::{SharedDeps, retry};
@@ -48,6 +48,20 @@ pub struct ProjectInfo {
     /// The total size of the project's files. Without a quota, deleted files count until they are
     /// purged from the history.
     pub used_bytes: u64,
+}
+
+/// Checks that the caller, whose account this is, may have another project. Self-registered users
+/// have a quota of 0. They must not create projects, because folders and attributes also take space
+/// and are not counted by any quota.
+fn check_has_quota(caller: &Caller, account: &Account) -> Result<()> {
+    if account.quota_bytes == Some(0) && !caller.is_admin() {
+        let error = Error::new(
+            ErrorKind::QuotaExceeded,
+            format!("{} has no quota for projects", caller.user),
+        );
+        return Err(error.with_hint("ask an admin for a quota"));
+    }
+    Ok(())
 }
 
 /// Manages the projects of a server.
@@ -96,15 +110,7 @@ impl Projects {
         // Read the account first. If the user joins a project concurrently, the account's version
         // changes, and this commit fails with a conflict.
         let account = self.records.user(&caller.user)?;
-        // Self-registered users have a quota of 0. Do not let them create projects, because folders
-        // and attributes also take space and are not counted by any quota.
-        if account.record.quota_bytes == Some(0) && !caller.is_admin() {
-            let error = Error::new(
-                ErrorKind::QuotaExceeded,
-                format!("{} has no quota for projects", caller.user),
-            );
-            return Err(error.with_hint("ask an admin for a quota"));
-        }
+        check_has_quota(caller, &account.record)?;
 
         let mut changes = RecordChanges::default();
         let payer = Some(caller.user.clone());
@@ -189,25 +195,74 @@ impl Projects {
         Ok(Some(own.clone()))
     }
 
+    /// Returns the caller's private project. If the user has deleted or shared it, creates another
+    /// one first, so that the uploads of a phone always have a private place.
+    ///
+    /// # Errors
+    /// `Denied` if the user has too many projects, or if the credentials could not write to a new
+    /// project; `QuotaExceeded` if the user has no storage; catalog errors.
+    pub fn ensure_private_project(&self, caller: &Caller) -> Result<VisibleProject> {
+        retry(|| {
+            // Read the account first, so that concurrent uploads create only one project.
+            let mut account = self.records.user(&caller.user)?;
+            if let Some(private) = self.private_project(&caller.user)? {
+                return Ok(private);
+            }
+            if caller.scopes < Scopes::Write || caller.only_project.is_some() {
+                return Err(Error::denied("this login cannot create a private project"));
+            }
+            check_has_quota(caller, &account.record)?;
+
+            let mut changes = RecordChanges::default();
+            let project = self.add_private_as(&mut changes, &mut account.record, |project| {
+                let named = ProjectRecord {
+                    name: PRIVATE_LABEL.to_owned(),
+                    ..project.clone()
+                };
+                self.access.available_label(&caller.user, &named)
+            })?;
+            changes.put(&account.record, Precondition::Version(account.version));
+            changes.audit(AuditEvent {
+                project: Some(project.number),
+                ..caller.audit_event("project-added", &project.id)
+            });
+            self.records.commit(changes)?;
+
+            self.private_project(&caller.user)?
+                .ok_or_else(unknown_project)
+        })
+    }
+
     /// Adds the private project of a new account to `changes`, which must also store `account`.
     pub(crate) fn add_private(
         &self,
         changes: &mut RecordChanges,
         account: &mut Account,
     ) -> Result<()> {
+        self.add_private_as(changes, account, |_| Ok(PRIVATE_LABEL.to_owned()))?;
+        Ok(())
+    }
+
+    /// Like [`Projects::add_private`], but `label` chooses the user's name for the project.
+    fn add_private_as(
+        &self,
+        changes: &mut RecordChanges,
+        account: &mut Account,
+        label: impl FnOnce(&ProjectRecord) -> Result<String>,
+    ) -> Result<ProjectRecord> {
         let user = &account.name;
         let mut project = self.allocate_uncounted(changes, private_project_name(user))?;
         project.payer = Some(user.clone());
         project.created_for = Some(user.clone());
         let member = self
             .members
-            .new_member(&project, user, Role::Owner, PRIVATE_LABEL.to_owned());
+            .new_member(&project, user, Role::Owner, label(&project)?);
         project.update_counts(None, Some(member.role));
 
         changes.put(&member, Precondition::Absent);
         changes.put(&project, Precondition::Absent);
         account.private_project = Some(project.number);
-        Ok(())
+        Ok(project)
     }
 
     /// Updates a project using optimistic locking, where `current` is the version that the caller
@@ -329,8 +384,8 @@ impl Projects {
         }
         let account = self.records.user(user)?;
         let label = self.access.require_exact_label(user, project)?;
-        // For example, the user's phone uploads to `Photos` in the private project. Renaming
-        // `Photos (ben)` to `Photos` would send the next photos to Ben.
+        // For example, the user's phone uploads to `Scans` in the private project. Renaming
+        // `Scans (ben)` to `Scans` would send the next scans to Ben.
         if project.members > 1 && self.access.chosen_label(user, project)? != label {
             let message = format!("your private project has an item called {label}");
             return Err(Error::exists(message).with_hint(
@@ -443,8 +498,8 @@ impl Projects {
     /// Appends "(shared)" to each label of a deleted project that is also a top-level name in that
     /// member's private project.
     ///
-    /// For example, Anna calls Ben's project `Photos`. Ben deletes it, and Anna's phone starts to
-    /// upload to a private folder `Photos`. A restore must not send her next photos to Ben.
+    /// For example, Anna calls Ben's project `Scans`. Ben deletes it, and Anna's phone starts to
+    /// upload to a private folder `Scans`. A restore must not send her next scans to Ben.
     fn release_private_names(&self, project: &ProjectRecord) -> Result<()> {
         let members = self
             .records

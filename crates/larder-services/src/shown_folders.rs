@@ -13,10 +13,6 @@ use larder_store::catalog::RecordRange;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The folders to which Nextcloud's iOS and Android apps upload photos by default, in English and
-/// German. A read-only project with such a name would make the uploads fail.
-const PHONE_FOLDERS: [&str; 3] = ["Photos", "InstantUpload", "SofortUpload"];
-
 /// The project of a folder that is shown in place.
 pub struct ShownProject {
     /// The project number.
@@ -125,13 +121,12 @@ impl Services {
 
         // Whoever runs the server chose the name, but the other admins did not.
         let server_owner = self.accounts.owner()?;
-        let is_phone_folder = PHONE_FOLDERS.contains(&project.name.as_str());
         self.records.for_each(|account: Versioned<Account>| {
             if !account.record.is_active_admin() {
                 return Ok(());
             }
             let user = &account.record.name;
-            let label = if server_owner.as_ref() == Some(user) && !is_phone_folder {
+            let label = if server_owner.as_ref() == Some(user) {
                 self.access.chosen_label(user, &project)?
             } else {
                 self.access.label_for_joining(user, &project, None)?

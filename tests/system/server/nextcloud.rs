@@ -4,6 +4,7 @@
 mod desktop_app;
 mod history;
 mod misplaced;
+mod phone_folders;
 mod phones;
 mod push;
 mod restored;

@@ -22,7 +22,7 @@ use http::request::Parts;
 use http::{Method, StatusCode, header};
 use larder_api_common::Api;
 use larder_core::{Error, percent};
-use larder_services::{Account, Caller, NewToken, Services};
+use larder_services::{Account, Caller, DEFAULT_LINK_DAYS, NewToken, Services};
 use serde_json::{Value, json};
 
 /// The version of Nextcloud whose interface clients may expect. Clients warn about versions that
@@ -181,8 +181,9 @@ async fn user_call(
                 link_id: link_id.to_owned(),
                 params: Params::read(&parts.uri, body).await?,
                 server_url: urls.public,
+                is_from_phone: super::auto_upload::is_from_phone(&parts.headers),
             };
-            share(api, caller, call).await?
+            share(api, &caller.clone().for_nextcloud(), call).await?
         }
         _ => return Ok(None),
     };
@@ -239,7 +240,11 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
                     "upload": true,
                     "supports_upload_only": true,
                     "password": { "enforced": false },
-                    "expire_date": { "enabled": false },
+                    "expire_date": {
+                        "enabled": true,
+                        "days": DEFAULT_LINK_DAYS,
+                        "enforced": false,
+                    },
                 },
             },
             // Tells clients to upload their conflict copies. Otherwise one side of a conflict would

@@ -8,7 +8,7 @@ use super::file_links::app_path;
 use super::params::Params;
 use crate::dav_projects::id_offset;
 use larder_api_common::rules;
-use larder_core::{Error, Result};
+use larder_core::{Error, Name, Result};
 use larder_dav::file_id_from_node;
 use larder_drive::SearchHit;
 use larder_services::{Caller, ProjectAction, ProjectHandle, Services};
@@ -54,10 +54,11 @@ pub(crate) fn files(
     let mut entries = Vec::new();
     // The number of matches so far in all projects, including those before `offset`.
     let mut count = 0;
-    for project in services.access().visible_projects(caller)?.iter() {
+    let client = caller.clone().for_nextcloud();
+    for listed in services.access().visible_projects(&client)?.iter() {
         let project = services
             .access()
-            .open_project(caller, &project.id, ProjectAction::Read)?;
+            .open_project(caller, &listed.id, ProjectAction::Read)?;
         let drive = rules::filtered_drive(&project.drive, caller)?;
 
         let mut after = None;
@@ -65,7 +66,7 @@ pub(crate) fn files(
             let page = drive.search().by_name(&text, after.as_ref(), end - count)?;
             let before_offset = offset.saturating_sub(count);
             let wanted = page.entries.iter().skip(before_offset);
-            entries.extend(wanted.map(|found| entry_json(&project, found, server)));
+            entries.extend(wanted.map(|found| entry_json(&project, &listed.name, found, server)));
             count += page.entries.len();
             after = page.next;
             if after.is_none() {
@@ -84,12 +85,15 @@ pub(crate) fn files(
     }))
 }
 
+/// Describes a match. `top_folder` is the project's name in Nextcloud clients, which may differ from
+/// its name in the web app.
 fn entry_json(
     project: &ProjectHandle,
+    top_folder: &Name,
     SearchHit { path, node }: &SearchHit,
     server: &str,
 ) -> Value {
-    let full_path = format!("/{}{path}", project.name);
+    let full_path = format!("/{top_folder}{path}");
     let (folder, name) = full_path.rsplit_once('/').unwrap_or_default();
     let id = file_id_from_node(node.id, id_offset(project));
 

@@ -5,6 +5,7 @@
 //! Sources: Nextcloud, "OCS Share API"; nextcloud/android-library, `ShareXMLParser.java`;
 //! nextcloud/NextcloudKit, `NextcloudKit+Share.swift`.
 
+use super::auto_upload;
 use super::params::Params;
 use larder_core::{DrivePath, Error, Name, Result, Timestamp};
 use larder_rest_proto::{Share, time};
@@ -18,6 +19,8 @@ const LINK_SHARE_TYPE: u8 = 3;
 /// Nextcloud's permission bits for reading and for adding files.
 const READ: u8 = 1;
 const CREATE: u8 = 4;
+/// What clients get in place of a link's password.
+const REDACTED: &str = "redacted";
 /// The length of the date at the start of a timestamp.
 const DATE_CHARS: usize = "2027-03-20".len();
 /// The number of links read per page, and the maximum number of pages.
@@ -33,6 +36,8 @@ pub(crate) struct ShareCall {
     pub params: Params,
     /// The URL of this server.
     pub server_url: String,
+    /// True for a mobile app, whose paths may start with a folder of the private project.
+    pub is_from_phone: bool,
 }
 
 /// A link with its path as clients see it, which starts with the project name.
@@ -54,10 +59,11 @@ impl ShareCall {
             "POST" if !names_link => self.add(services, caller),
             "GET" if names_link => Ok(json!([self.to_json(&self.link(services, caller)?)])),
             "PUT" if names_link => {
-                let Share { id, project, .. } = self.link(services, caller)?.share;
+                let share = self.link(services, caller)?.share;
+                let update = without_repeated(self.requested_update(share.kind)?, &share);
                 services
                     .shares()
-                    .change(caller, &project, &id, &self.requested_update()?)?;
+                    .change(caller, &share.project, &share.id, &update)?;
                 Ok(self.to_json(&self.link(services, caller)?))
             }
             "DELETE" if names_link => {
@@ -76,21 +82,43 @@ impl ShareCall {
             return Ok(json!([]));
         }
 
-        let requested_path = self.params.text("path").map(DrivePath::parse).transpose()?;
-        let lists_children = self.params.is_set("subfiles");
-        let is_wanted = |link: &&LinkWithPath| match &requested_path {
-            Some(folder) if lists_children => link
-                .full_path
-                .split()
-                .is_some_and(|(parent, _)| parent == *folder),
-            Some(full_path) => link.full_path == *full_path,
-            None => true,
+        let links = own_links(services, caller)?;
+        let Some(requested) = self.params.text("path").map(DrivePath::parse).transpose()? else {
+            return Ok(links.iter().map(|link| self.to_json(link)).collect());
         };
-        Ok(own_links(services, caller)?
-            .iter()
-            .filter(is_wanted)
-            .map(|link| self.to_json(link))
-            .collect())
+
+        let stored = self.stored_path(services, caller, &requested)?;
+        let lists_children = self.params.is_set("subfiles");
+        let mut listed = Vec::new();
+        for mut link in links {
+            let is_wanted = if lists_children {
+                let parent = link.full_path.split().map(|(parent, _)| parent);
+                parent.as_ref() == Some(&stored)
+            } else {
+                link.full_path == stored
+            };
+            if is_wanted {
+                // Apps match links with files by the path that they asked for.
+                let below = &link.full_path.names()[stored.names().len()..];
+                link.full_path = [requested.names(), below].concat().into();
+                listed.push(self.to_json(&link));
+            }
+        }
+        Ok(listed.into())
+    }
+
+    /// Returns the path, starting with a project, that the client's `path` stands for.
+    fn stored_path(
+        &self,
+        services: &Services,
+        caller: &Caller,
+        path: &DrivePath,
+    ) -> Result<DrivePath> {
+        if self.is_from_phone {
+            auto_upload::stored_path(services, caller, path)
+        } else {
+            Ok(path.clone())
+        }
     }
 
     fn add(&self, services: &Services, caller: &Caller) -> Result<Value> {
@@ -102,15 +130,16 @@ impl ShareCall {
         }
 
         let full_path = DrivePath::parse(self.params.text("path").unwrap_or_default())?;
-        let (project, names) = full_path
+        let stored = self.stored_path(services, caller, &full_path)?;
+        let (project, names) = stored
             .names()
             .split_first()
             .ok_or_else(|| Error::invalid("path: missing"))?;
-        let settings = self.requested_update()?;
+        let settings = self.requested_update(ShareKind::default())?;
         let new_share = NewShare {
             path: DrivePath::from(names.to_vec()).to_text(),
             kind: settings.kind,
-            expires: settings.expires.flatten(),
+            expires: settings.expires,
             password: settings.password.flatten(),
             ..NewShare::default()
         };
@@ -127,9 +156,10 @@ impl ShareCall {
         }))
     }
 
-    /// Returns the settings given in the request. An absent parameter leaves its setting unchanged
-    /// (`None`), and an empty expiry date or password clears that setting (`Some(None)`).
-    fn requested_update(&self) -> Result<ShareUpdate> {
+    /// Returns the settings given in the request, for a link that is of the kind `current`. An
+    /// absent parameter leaves its setting unchanged (`None`), and an empty expiry date or password
+    /// clears that setting (`Some(None)`).
+    fn requested_update(&self, current: ShareKind) -> Result<ShareUpdate> {
         // Reject this rather than ignoring it, because the user would rely on downloads being
         // disabled.
         let attributes = self.params.text("attributes").unwrap_or_default();
@@ -144,13 +174,13 @@ impl ShareCall {
                     .map_err(|_| Error::invalid("permissions: expected a number"))?,
             ),
         };
-        let kind = match permissions {
+        let kind = match permissions.filter(|bits| bits & (READ | CREATE) != 0) {
             Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
             Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
             Some(_) => Some(ShareKind::Both),
-            None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
-            // The flag is present, but turned off.
-            None if self.params.text("publicUpload").is_some() => Some(ShareKind::Read),
+            None if self.params.text("publicUpload").is_some() => {
+                Some(with_uploads(current, self.params.is_set("publicUpload"))?)
+            }
             None => None,
         };
 
@@ -201,7 +231,7 @@ impl ShareCall {
             permissions |= CREATE;
         }
         // Clients detect a password from the `password` and `share_with` fields.
-        let password = share.password.then_some("redacted");
+        let password = share.password.then_some(REDACTED);
         let expiration = share
             .expires
             .as_ref()
@@ -231,6 +261,33 @@ impl ShareCall {
             "hide_download": 0,
         })
     }
+}
+
+/// Returns the kind of a link after uploads have been switched on or off. Unlike in Nextcloud, this
+/// never changes whether visitors can read.
+fn with_uploads(current: ShareKind, allows_upload: bool) -> Result<ShareKind> {
+    match (current.allows_read(), allows_upload) {
+        (true, true) => Ok(ShareKind::Both),
+        (true, false) => Ok(ShareKind::Read),
+        (false, true) => Ok(ShareKind::Upload),
+        (false, false) => Err(Error::invalid(
+            "this link only accepts uploads: remove it to stop them",
+        )),
+    }
+}
+
+/// Drops the values that only repeat what the client was told about `share`. They are not exact, so
+/// they would extend the link to the end of its last day, or give it a password that anyone knows.
+fn without_repeated(mut update: ShareUpdate, share: &Share) -> ShareUpdate {
+    if let (Some(Some(requested)), Some(current)) = (&update.expires, &share.expires)
+        && requested.get(..DATE_CHARS) == current.get(..DATE_CHARS)
+    {
+        update.expires = None;
+    }
+    if share.password && matches!(&update.password, Some(Some(password)) if password == REDACTED) {
+        update.password = None;
+    }
+    update
 }
 
 /// Returns the caller's links, except those to deleted files and folders.

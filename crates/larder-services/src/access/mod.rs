@@ -3,9 +3,11 @@
 //!
 //! See `docs/design/users.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
+mod phone_folders;
 mod recent_views;
 mod visible_projects;
 
+pub use phone_folders::is_phone_folder;
 pub(crate) use recent_views::RecentViews;
 pub use visible_projects::VisibleProject;
 pub(crate) use visible_projects::{PROJECT_ID_CHARS, is_bidi_control, plain_name};

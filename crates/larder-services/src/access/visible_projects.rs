@@ -10,8 +10,9 @@
 //! [`label_with_origin`].
 
 use super::Access;
+use super::phone_folders::{PROJECT_SUFFIX, is_phone_folder};
 use crate::access::{HOME, ResolvedProject};
-use crate::callers::Caller;
+use crate::callers::{Caller, ProjectNaming};
 use crate::passwords::matches_alphabet;
 use crate::records::{
     PRIVATE_LABEL, ProjectRecord, RecordPage, Versioned, private_project_name, unknown_project,
@@ -55,6 +56,8 @@ pub struct VisibleProject {
 pub(crate) struct OwnProjects {
     /// Projects that have not been deleted.
     pub(crate) active: Arc<[VisibleProject]>,
+    /// The same projects under the names that Nextcloud clients see.
+    active_for_nextcloud: Arc<[VisibleProject]>,
     /// Deleted projects that can still be restored.
     pub(crate) deleted: Arc<[VisibleProject]>,
 }
@@ -74,7 +77,7 @@ impl Access {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn visible_projects(&self, caller: &Caller) -> Result<Arc<[VisibleProject]>> {
-        let active = self.own_projects(&caller.user)?.active;
+        let active = self.projects_as_named_for(caller)?.active;
         Ok(match caller.only_project {
             None => active,
             Some(only) => active
@@ -202,7 +205,7 @@ impl Access {
         caller: &Caller,
         project: &str,
     ) -> Result<ResolvedProject> {
-        let own = self.own_projects(&caller.user)?;
+        let own = self.projects_as_named_for(caller)?;
         // This is unambiguous, because a visible name never equals another project's ID.
         let is_named = |visible: &VisibleProject| {
             visible.id == project || visible.name.as_bytes() == project.as_bytes()
@@ -248,6 +251,15 @@ impl Access {
             is_deleted,
             is_in_place: record.shown_folder.is_some(),
         })
+    }
+
+    /// Returns the projects of the caller's user, under the names that the caller's client sees.
+    fn projects_as_named_for(&self, caller: &Caller) -> Result<OwnProjects> {
+        let mut own = self.own_projects(&caller.user)?;
+        if caller.naming == ProjectNaming::Nextcloud {
+            own.active = own.active_for_nextcloud.clone();
+        }
+        Ok(own)
     }
 
     /// Returns the projects of `user`.
@@ -321,8 +333,10 @@ impl Access {
 
         active.sort_by(|a, b| a.name.cmp(&b.name));
         deleted.sort_by(|a, b| a.name.cmp(&b.name));
+        let active = active.into();
         Ok(Some(OwnProjects {
-            active: active.into(),
+            active_for_nextcloud: without_phone_folders(&active, taken)?,
+            active,
             deleted: deleted.into(),
         }))
     }
@@ -468,15 +482,39 @@ impl Access {
     }
 }
 
+/// Renames the projects that have the name of a phone's default folder. `taken` holds the names of
+/// all the user's projects, normalized with [`fold_name`].
+fn without_phone_folders(
+    projects: &Arc<[VisibleProject]>,
+    mut taken: HashSet<String>,
+) -> Result<Arc<[VisibleProject]>> {
+    let is_reserved = |project: &VisibleProject| is_phone_folder(&project.name.to_string_lossy());
+    if !projects.iter().any(is_reserved) {
+        return Ok(projects.clone());
+    }
+
+    let mut renamed = projects.to_vec();
+    for project in renamed.iter_mut().filter(|project| is_reserved(project)) {
+        let name = format!("{} ({PROJECT_SUFFIX})", project.name.to_string_lossy());
+        let name = unique_name(&name, &taken);
+        taken.insert(fold_name(&name));
+        project.name = Name::new(name)?;
+    }
+    renamed.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(renamed.into())
+}
+
 /// Returns a label such as `Taxes (ben)` for a name that someone else chose. Without the suffix,
-/// Ben could put a `.git` or `node_modules` above all of the user's files, or receive the photos
-/// that the user's phone uploads to `Photos`.
+/// Ben could put a `.git` or `node_modules` above all of the user's files, or receive the scans
+/// that the user's phone uploads to `Scans`.
 ///
 /// `origin` is a user name rather than a display name, because anyone can take any display name.
 fn label_with_origin(name: &str, origin: Option<&str>) -> String {
     let name = plain_name(name);
     let is_reserved = |user: &str| {
-        user.eq_ignore_ascii_case(PRIVATE_LABEL) || user.eq_ignore_ascii_case(SERVER_ORIGIN)
+        [PRIVATE_LABEL, SERVER_ORIGIN, PROJECT_SUFFIX]
+            .iter()
+            .any(|word| user.eq_ignore_ascii_case(word))
     };
     match origin {
         // `Taxes (private)` would look like a safe place.

@@ -15,6 +15,7 @@ use larder_core::{Error, ErrorCode, ProjectNumber, Result, Timestamp};
 use larder_drive::Clock;
 use larder_drive::actor::SERVER_MACHINE;
 pub use larder_rest_proto::RECENT_LOGIN_WINDOW;
+use larder_store::catalog::RecordRange;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -75,6 +76,16 @@ impl AccountFingerprint {
     }
 }
 
+/// The names under which a client sees its user's projects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ProjectNaming {
+    /// The user's own names.
+    #[default]
+    Own,
+    /// The same, except that no project has the name of a folder to which phones upload by default.
+    Nextcloud,
+}
+
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -88,6 +99,8 @@ pub struct Caller {
     /// The project that the credentials are restricted to, or `None` for all of the user's
     /// projects.
     pub only_project: Option<ProjectNumber>,
+    /// The names under which the caller's client sees the projects.
+    pub naming: ProjectNaming,
     /// The credentials with which the caller was authenticated.
     pub credentials: Credentials,
     /// The client and its request, for the audit log.
@@ -102,6 +115,7 @@ impl Caller {
             server_role: ServerRole::Admin,
             scopes: Scopes::Admin,
             only_project: None,
+            naming: ProjectNaming::Own,
             credentials: Credentials::Operator,
             client: None,
         }
@@ -120,8 +134,18 @@ impl Caller {
             server_role: ServerRole::User,
             scopes: Scopes::Read,
             only_project: Some(link.project),
+            naming: ProjectNaming::Own,
             credentials: Credentials::Link(link),
             client: None,
+        }
+    }
+
+    /// Returns this caller as the user of a Nextcloud client.
+    #[must_use]
+    pub fn for_nextcloud(self) -> Self {
+        Self {
+            naming: ProjectNaming::Nextcloud,
+            ..self
         }
     }
 
@@ -142,6 +166,7 @@ impl Caller {
             server_role: account.server_role,
             scopes: Scopes::Admin,
             only_project: None,
+            naming: ProjectNaming::Own,
             credentials: Credentials::Password(AccountFingerprint::password_only(account)),
             client: None,
         }
@@ -434,6 +459,7 @@ impl Callers {
             server_role: account.server_role,
             scopes: token.scopes,
             only_project: token.only_project,
+            naming: ProjectNaming::Own,
             credentials: Credentials::Token(token),
             client: None,
         }))
@@ -457,7 +483,7 @@ impl Callers {
                     .is_some_and(|account| account.fingerprint == *fingerprint));
             }
             Credentials::Token(token) => self.live_token(&token.key)?.is_some(),
-            Credentials::Session(session) => self.live_session(&session.key)?.is_some(),
+            Credentials::Session(session) => self.session_continues(session)?,
         };
         if !exists {
             return Ok(false);
@@ -596,5 +622,20 @@ impl Callers {
                 }
             })?;
         Ok(found.filter(|session| self.records.latest_now() < session.expires_at))
+    }
+
+    /// Returns true if a session is still valid, possibly with a new cookie. See
+    /// [`Logins::replace_session`](crate::Logins::replace_session).
+    fn session_continues(&self, session: &BrowserSession) -> Result<bool> {
+        if self.live_session(&session.key)?.is_some() {
+            return Ok(true);
+        }
+        let range = RecordRange::Exact(session.user.clone().into_bytes());
+        let sessions: Vec<Versioned<BrowserSession>> =
+            self.records.all(Some(BrowserSession::BY_USER), &range)?;
+        match sessions.iter().find(|other| other.record.id == session.id) {
+            Some(renewed) => Ok(self.live_session(&renewed.record.key)?.is_some()),
+            None => Ok(false),
+        }
     }
 }

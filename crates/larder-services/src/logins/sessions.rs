@@ -42,6 +42,8 @@ pub(super) struct SessionOrigin {
     pub(super) passkey_id: Option<String>,
     /// The ID of the login link that created the session.
     pub(super) link_id: Option<String>,
+    /// The ID of the device whose commands use the session.
+    pub(super) device_id: Option<String>,
     /// True if the session expires after [`RECENT_LOGIN_WINDOW`].
     pub(super) is_brief: bool,
 }
@@ -60,15 +62,27 @@ impl Logins {
     }
 
     /// Like [`Logins::begin_session`], but the session expires after [`RECENT_LOGIN_WINDOW`], even
-    /// if it is in use.
+    /// if it is in use. `device` is the ID of the caller's device, and is ignored if it is unknown.
     ///
     /// # Errors
     /// Same as [`Logins::begin_session`].
-    pub fn begin_brief_session(&self, caller: &Caller) -> Result<(BrowserSession, String)> {
+    pub fn begin_brief_session(
+        &self,
+        caller: &Caller,
+        device: Option<&str>,
+    ) -> Result<(BrowserSession, String)> {
         caller.require_password_in_request()?;
+
+        let own = RecordRange::Exact(caller.user.clone().into_bytes());
+        let tokens = self.records.all::<Token>(Some(Token::BY_USER), &own)?;
+        let device_id = tokens
+            .into_iter()
+            .map(|token| token.record.id)
+            .find(|id| Some(id.as_str()) == device);
         self.create_session(
             caller,
             &SessionOrigin {
+                device_id,
                 is_brief: true,
                 ..SessionOrigin::default()
             },
@@ -96,6 +110,7 @@ impl Logins {
                 password_fingerprint: BrowserSession::password_fingerprint(&account),
                 identity_id: origin.identity_id.clone(),
                 passkey_id: origin.passkey_id.clone(),
+                device_id: origin.device_id.clone(),
                 is_from_link: origin.link_id.is_some(),
                 created_at: self.clock.now(),
                 expires_at: if origin.is_brief {
@@ -124,6 +139,41 @@ impl Logins {
         })
     }
 
+    /// Ends the session whose cookie a browser is about to overwrite with that of `new`, which has
+    /// just been created. Otherwise, the earlier session would stay listed as another browser.
+    ///
+    /// If the user has only confirmed their password, `new` takes over the earlier session's ID,
+    /// so that the browser's links and running downloads stay with it. The earlier cookie stops
+    /// working in any case.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn replace_session(&self, earlier_cookie: &str, new: &mut BrowserSession) -> Result<()> {
+        let Some(key) = Token::key_for_secret(earlier_cookie) else {
+            return Ok(());
+        };
+        retry(|| {
+            let Some(earlier) = self.records.find::<BrowserSession>(&key)? else {
+                return Ok(());
+            };
+            let Some(mut stored) = self.records.find::<BrowserSession>(&new.key)? else {
+                return Ok(());
+            };
+
+            let mut changes = RecordChanges::default();
+            changes.require_unchanged(&earlier);
+            remove_session(&mut changes, &earlier.record);
+            // A session that has ended, for example with a password reset, must not continue.
+            if earlier.record.user == new.user && self.callers.live_session(&key)?.is_some() {
+                stored.record.id = earlier.record.id;
+                changes.put(&stored.record, Precondition::Version(stored.version));
+            }
+            self.records.commit(changes)?;
+            *new = stored.record;
+            Ok(())
+        })
+    }
+
     /// Authenticates a session cookie. Returns `None` if the session has expired or been revoked,
     /// or its user cannot log in. Only reads records on an access cache miss.
     ///
@@ -148,6 +198,7 @@ impl Logins {
             },
             scopes: Scopes::Admin,
             only_project: None,
+            naming: crate::callers::ProjectNaming::Own,
             credentials: Credentials::Session(session),
             client: None,
         }))

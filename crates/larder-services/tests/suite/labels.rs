@@ -145,8 +145,7 @@ fn a_split_does_not_lift_a_hidden_folder_to_the_top() -> Result<()> {
 }
 
 #[test]
-#[should_panic(expected = "the label shows that the project is shared")]
-fn known_fault_a_split_marks_a_name_that_an_editor_chose() {
+fn a_split_does_not_give_a_phone_folder_to_a_project() {
     let (services, _) = services();
     let ann = colleague(&services, "ann", Role::Owner);
     let ben = colleague(&services, "ben", Role::Editor);
@@ -161,10 +160,49 @@ fn known_fault_a_split_marks_a_name_that_an_editor_chose() {
         .expect("the folder is split");
 
     let label = label(&services, "ann", &id).expect("Ann is a member");
-    assert_ne!(
-        label, "Photos",
-        "the label shows that the project is shared"
+    assert_eq!(label, "Photos");
+    assert_eq!(
+        nextcloud_names(&services, &ann),
+        ["Photos (project)", "home", "private"]
     );
+}
+
+/// Returns the names under which the caller's Nextcloud clients see the projects.
+fn nextcloud_names(services: &Services, caller: &Caller) -> Vec<String> {
+    let caller = caller.clone().for_nextcloud();
+    let projects = services.access().visible_projects(&caller);
+    let projects = projects.expect("the projects are listed");
+    projects
+        .iter()
+        .map(|project| project.name.to_string())
+        .collect()
+}
+
+#[test]
+fn nextcloud_clients_find_no_project_under_the_name_of_a_phone_folder() -> Result<()> {
+    for name in [
+        "Photos",
+        "SofortUpload",
+        "Env\u{ed}oInstant\u{e1}neo",
+        "Envi\u{301}oInstanta\u{301}neo",
+    ] {
+        let (services, _) = services();
+        let ann = colleague(&services, "ann", Role::Editor);
+        add_project(&services, &ann, &format!("{name} (project)"));
+        let id = add_project(&services, &ann, name).id;
+
+        let client = ann.clone().for_nextcloud();
+        let open = |caller, name: &str| {
+            let opened = services
+                .access()
+                .open_project(caller, name, ProjectAction::Read);
+            opened.map(|project| project.id)
+        };
+        assert_eq!(open(&ann, name)?, id);
+        assert_eq!(error_kind(open(&client, name)), ErrorKind::NotFound);
+        assert_eq!(open(&client, &format!("{name} (project) 2"))?, id);
+    }
+    Ok(())
 }
 
 #[test]
@@ -181,12 +219,6 @@ fn only_the_owner_of_the_server_sees_a_shown_folder_under_its_own_name() -> Resu
         .record
         .id;
     assert_eq!(label(&services, "ann", &id)?, "music (server)");
-
-    // The owner's phone has to keep uploading to the private project.
-    assert_eq!(
-        services.show_folder(Path::new("/srv/Photos"))?.name,
-        "Photos (server)"
-    );
     Ok(())
 }
 

@@ -512,7 +512,7 @@ fn android_uploads_photos_to_the_private_project() {
     assert_eq!(
         send(
             &mut phone,
-            &format!("DELETE {EVE_FILES}/InstantUpload"),
+            &format!("DELETE {EVE_FILES}/T%C3%A9l%C3%A9versement%20instantan%C3%A9"),
             &[ANDROID],
             ""
         )
