@@ -1,22 +1,24 @@
 //! State shared by all commands: the global options, the configuration file, and the logic that
 //! maps a path to its drive.
 
-use super::output;
-use super::target::{self, DriveTarget};
+use super::location::{self, Location, path_bytes};
 use super::{escape, progress};
-use larder_core::{Error, ErrorKind, Result};
+use super::{output, target};
+use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::config::options::GlobalOptions;
 use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::{self, decode};
 use larder_daemon::control::protocol::{ControlRequest, FoldersRequest};
+use larder_daemon::drive::mount_table;
 use larder_device::credentials::RegisteredServer;
 use larder_device::folders;
 use larder_device::problems::{self, DeviceProblem};
-use larder_rest_proto::DeviceFolder;
+use larder_rest_proto::{DeviceFolder, HOME};
 use larder_system::data_directory::is_device;
 use larder_system::paths::is_set_up;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -28,7 +30,7 @@ pub struct CliContext {
     pub options: GlobalOptions,
     /// The contents of the configuration file.
     pub config: Config,
-    /// A PATH argument that is not in any mount, and was therefore treated as a path in the drive.
+    /// A PATH argument that is not in any mount, and was therefore looked up in the default drive.
     unmounted_path: OnceLock<PathBuf>,
 }
 
@@ -90,31 +92,54 @@ impl CliContext {
         })
     }
 
-    /// Resolves a PATH argument to a drive and a path. With `--data`, the path must be in a mount
-    /// or in that drive.
+    /// Returns the settings of the store and project that hold `argument`, and the path in that
+    /// project. A project that is not mounted is looked up in the default drive, and so is every
+    /// project with `--data`. An absolute path outside the mounts is a path in that drive's `home`.
     ///
     /// # Errors
-    /// Errors from [`DriveTarget::resolve`].
-    pub fn target(&self, path: &Path) -> Result<DriveTarget> {
-        if self.options.data.is_some() {
-            DriveTarget::resolve(path)
-        } else {
-            DriveTarget::find(path)
-        }
+    /// `Invalid` for any other path outside the mounts; errors from [`Location::parse`] and
+    /// [`Config::store`].
+    pub fn resolve(&self, argument: &Path) -> Result<(StoreSettings, Vec<u8>)> {
+        let mut store = self.store()?;
+        let path = match Location::parse(argument)? {
+            Location::AllProjects(mount) => return Err(target::several_projects_error(&mount)),
+            Location::Mounted { target, .. } => {
+                return Ok((self.store_in(Some(target.source.clone()))?, target.bytes()));
+            }
+            Location::Project { project, path } => {
+                if let Some(source) = self.mounted_source(&project)? {
+                    return Ok((self.store_in(Some(source))?, path_bytes(&path)));
+                }
+                // A server finds `home` even if its owner is not a member.
+                let is_default = project == HOME && !is_device(&store.data);
+                store.project = if is_default { None } else { Some(project) };
+                path
+            }
+            Location::Outside(local) => match DrivePath::parse(argument.as_os_str().as_bytes()) {
+                Ok(path) if argument.is_absolute() => path,
+                _ => {
+                    let message = format!("{} is not in a Larder mount", local.display());
+                    return Err(Error::invalid(message).with_hint(
+                        "give a path inside a mount, or a project path such as photos/2026",
+                    ));
+                }
+            },
+        };
+
+        // Remember the path for `explain`. If a path is already set, keep the first one.
+        let _ = self.unmounted_path.set(argument.to_owned());
+        Ok((store, path_bytes(&path)))
     }
 
-    /// Returns the settings of the store that holds `path`, and the path in its drive.
+    /// Returns the source of the mounted project with this name. With `--data`, there is none.
     ///
     /// # Errors
-    /// Errors from [`DriveTarget::resolve`] and [`Config::store`].
-    pub fn resolve(&self, path: &Path) -> Result<(StoreSettings, Vec<u8>)> {
-        let target = self.target(path)?;
-        if target.source.is_none() {
-            // Remember the path for `explain`. If a path is already set, keep the first one.
-            let _ = self.unmounted_path.set(path.to_path_buf());
+    /// Errors from [`location::mounted_source`].
+    pub fn mounted_source(&self, project: &str) -> Result<Option<PathBuf>> {
+        if self.options.data.is_some() {
+            return Ok(None);
         }
-        let store = self.store_in(target.source.clone().or_else(|| self.options.data.clone()))?;
-        Ok((store, target.bytes()))
+        location::mounted_source(project)
     }
 
     /// Like [`CliContext::resolve`], but with an optional path, for commands about a device.
@@ -152,23 +177,39 @@ impl CliContext {
     /// Like [`target::drive_at`], but also finds the device that has a local folder at or above
     /// `path`. Does not touch that folder, which may hang.
     pub fn drive_at(&self, path: &Path) -> Result<Option<PathBuf>> {
-        let mounted = target::drive_at(path)?;
-        if mounted.is_some()
-            || self
-                .target(path)
-                .is_ok_and(|target| target.source.is_some())
+        // Try the path as it is written first, because looking for symlinks would touch the folder.
+        let written = target::normalize(&target::absolute(path)?);
+        let mounts = mount_table::all()?;
+        if location::is_local_path(path)
+            && !mounts.iter().any(|mount| written.starts_with(&mount.dir))
+            && let Some(data) = self.device_with_folder(&written)?
         {
-            return Ok(mounted);
+            return Ok(Some(data));
         }
 
-        let path = target::normalize(&target::absolute(path)?)
-            .display()
-            .to_string();
+        match Location::parse(path)? {
+            Location::AllProjects(mount) => Ok(Some(mount.data())),
+            Location::Mounted { .. } => Ok(None),
+            Location::Outside(local) if local == written => Ok(None),
+            Location::Outside(local) => self.device_with_folder(&local),
+            Location::Project { .. } => match self.device_with_folder(&written)? {
+                Some(data) if matches!(Location::parse_or_local(path)?, Location::Outside(_)) => {
+                    Ok(Some(data))
+                }
+                _ => Ok(None),
+            },
+        }
+    }
+
+    /// Returns the data directory of the device that has a local folder at or above `path`.
+    fn device_with_folder(&self, path: &Path) -> Result<Option<PathBuf>> {
+        // The folders' paths have lost any bytes that are not UTF-8.
+        let path = PathBuf::from(path.display().to_string());
         for data in self.device_directories()? {
             let folders = self.folders_of(&self.store_in(Some(data.clone()))?)?;
             if folders
                 .iter()
-                .any(|folder| Path::new(&path).starts_with(&folder.local_path))
+                .any(|folder| path.starts_with(&folder.local_path))
             {
                 return Ok(Some(data));
             }
@@ -243,9 +284,12 @@ impl CliContext {
         if !path.exists() {
             return error;
         }
-        error.with_hint(format!(
-            "{message}, so it was treated as a path in the drive"
-        ))
+        let meaning = if path.is_absolute() {
+            "a path in the drive"
+        } else {
+            "PROJECT/PATH"
+        };
+        error.with_hint(format!("{message}, so it was treated as {meaning}"))
     }
 
     /// Returns the problems of the drives that are not mounted, which a command without a path also

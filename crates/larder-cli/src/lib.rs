@@ -5,8 +5,9 @@
 //!
 //! - `commands` has one module per command, with its arguments and implementation. `api` has the
 //!   commands that use a server's REST API, and `backup` has `larder backup`.
-//! - `context` holds the state that all commands share. `target` and `project_path` resolve
-//!   arguments to a drive or server, and `device_process` starts a device's process.
+//! - `context` holds the state that all commands share. `location` parses path arguments, and
+//!   `target` and `project_path` find their drive or server. `device_process` starts a device's
+//!   process.
 //! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape`
 //!   sanitizes untrusted text for them.
 //! - `purge` frees the space of removed data, and `command_prefix` begins a suggested command.
@@ -24,6 +25,7 @@ mod examples;
 mod failure;
 mod help;
 mod interruption;
+mod location;
 mod named_path;
 mod output;
 mod progress;

@@ -3,6 +3,7 @@
 //! Servers and devices report paths from the top of a project, such as `/Trips`. No other program
 //! accepts that form, and a command on the server would look for it in `home`.
 
+use crate::location::Location;
 use crate::target;
 use larder_core::DrivePath;
 use larder_system::shell::shell_quote;
@@ -46,8 +47,11 @@ impl NamedPath<'_> {
         // A relative path such as `.` may leave out the folders above it.
         let has_all_names = self.argument.ends_with(self.path.trim_matches('/'))
             && self.argument.components().count() > self.depth();
-        let mut root = match target::absolute(self.argument) {
-            Ok(absolute) if !has_all_names => target::normalize(&absolute),
+        let written = target::absolute(self.argument).map(|path| target::normalize(&path));
+        let mut root = match (written, Location::parse(self.argument)) {
+            // So may a symlink into a mount.
+            (Ok(written), Ok(Location::Mounted { local, .. })) if local != written => local,
+            (Ok(written), _) if !has_all_names => written,
             _ => self.argument.to_owned(),
         };
 

@@ -1,6 +1,7 @@
-//! Parses arguments that refer to a file in a project: either a path in a mount, or `PROJECT/PATH`.
+//! Finds the server and the project of a PATH argument, for commands that use the REST API.
 
-use super::target::DriveTarget;
+use crate::location::{Location, path_bytes};
+use crate::target::several_projects_error;
 use larder_core::{Error, Result};
 use larder_device::project_url::ProjectUrl;
 use larder_services::HOME;
@@ -31,83 +32,43 @@ impl ProjectPath {
     /// Parses `argument`.
     ///
     /// # Errors
-    /// `Invalid` for a local path outside any mount, a URL, or a non-UTF-8 name in a mount; errors
-    /// from [`DriveTarget::resolve`].
+    /// `Invalid` for a local path outside any project, or a non-UTF-8 name; errors from
+    /// [`Location::parse_online`].
     pub fn parse(argument: &str) -> Result<Self> {
-        let is_local = is_local_path(argument);
-        let target = match DriveTarget::resolve(Path::new(argument)) {
-            Err(error) if is_local => return Err(error),
-            target => target.ok(),
+        let (source, project, path) = match Location::parse_online(Path::new(argument))? {
+            Location::Project { project, path } => (None, project, path),
+            Location::Mounted { target, .. } => {
+                let (source, project) = mounted_project(&target.source)?;
+                (Some(source), project, target.path)
+            }
+            Location::AllProjects(mount) => return Err(several_projects_error(&mount)),
+            Location::Outside(_) => {
+                let message = format!("{argument} is not in a Larder mount");
+                return Err(Error::invalid(message).with_hint(
+                    "give a path inside a mount, or a project path such as photos/2026",
+                ));
+            }
         };
 
-        if let Some(target) = target
-            && let Some(data) = target.source.clone()
-        {
-            let path = String::from_utf8(target.bytes())
-                .map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
-            let (source, project) = match ProjectUrl::of_source(&data)? {
-                Some(url) => (ProjectSource::Server(url.server), url.project),
-                None => match MountSource::parse(&data) {
-                    MountSource {
-                        data,
-                        scope: Scope::Project(project),
-                    } => (ProjectSource::Drive(data), project),
-                    MountSource { data, .. } => (ProjectSource::Drive(data), HOME.to_owned()),
-                },
-            };
-            return Ok(Self {
-                source: Some(source),
-                project,
-                path,
-            });
-        }
-
-        if is_local {
-            let message = format!("{argument} is not in a Larder mount");
-            return Err(Error::invalid(message)
-                .with_hint("give a path inside a mount, or a project path such as photos/2026"));
-        }
-        if argument.contains("://") {
-            let message = format!(
-                "invalid path {argument:?}: expected a project and a path, such as photos/2026"
-            );
-            return Err(Error::invalid(message).with_hint("for another server, add --server URL"));
-        }
-
-        let (project, path) = argument.split_once('/').unwrap_or((argument, ""));
+        let path = String::from_utf8(path_bytes(&path))
+            .map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
         Ok(Self {
-            source: None,
-            project: project.to_owned(),
-            path: path.trim_matches('/').to_owned(),
+            source,
+            project,
+            path,
         })
     }
 }
 
-/// Returns true if `argument` is clearly a local path, because its first component cannot be a
-/// project name.
-pub fn is_local_path(argument: &str) -> bool {
-    let first = argument.split('/').next().unwrap_or_default();
-    matches!(first, "" | "." | ".." | "~")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn path_outside_a_mount_starts_with_a_project() {
-        let parse =
-            |text: &str| ProjectPath::parse(text).map(|parsed| (parsed.project, parsed.path));
-        assert_eq!(
-            parse("photos/2026/").expect("the folder is created"),
-            ("photos".to_owned(), "2026".to_owned())
-        );
-        assert_eq!(
-            parse("photos").expect("a project"),
-            ("photos".to_owned(), String::new())
-        );
-        for invalid in ["/etc/passwd", "./photos", "..", "https://host/photos", ""] {
-            assert!(parse(invalid).is_err(), "{invalid}");
-        }
+/// Returns where the project with the mount source `source` is stored, and its name or ID.
+fn mounted_project(source: &Path) -> Result<(ProjectSource, String)> {
+    if let Some(url) = ProjectUrl::of_source(source)? {
+        return Ok((ProjectSource::Server(url.server), url.project));
     }
+    let MountSource { data, scope } = MountSource::parse(source);
+    let project = match scope {
+        Scope::Project(project) => project,
+        Scope::Default | Scope::AllProjects => HOME.to_owned(),
+    };
+    Ok((ProjectSource::Drive(data), project))
 }

@@ -4,7 +4,8 @@
 //! In this crate, a "remote mount" is a mount of a server's project, as opposed to a mount of a
 //! local drive.
 
-use larder_core::{DrivePath, Error, Result};
+use crate::location::{DriveTarget, Location, mounted_source};
+use larder_core::{Error, Result};
 use larder_daemon::control;
 use larder_daemon::control::fetches::not_remote_error;
 use larder_daemon::drive::mount_table::{self, MountEntry};
@@ -12,145 +13,16 @@ use larder_device::credentials::{RegisteredServer, parse_server_url};
 use larder_device::known_projects::KnownProjects;
 use larder_device::origin_file::OriginFile;
 use larder_device::project_url::device_directory;
-use larder_services::HOME;
-use larder_system::actor::user_name;
 use larder_system::data_directory::is_device;
 use larder_system::shell::shell_quote;
-use larder_system::source::{self, MountSource, Scope};
+use larder_system::source::{self, MountSource};
 use larder_system::tls::FINGERPRINT_PREFIX;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-/// The drive and path that a PATH argument refers to.
-#[derive(Debug, PartialEq, Eq)]
-pub struct DriveTarget {
-    /// The [source] of the mounted project that contains the path;
-    /// `None` for a path in the drive itself.
-    pub source: Option<PathBuf>,
-    pub path: DrivePath,
-}
-
-impl DriveTarget {
-    /// Resolves `argument` as a path in a mount, or else as a path in the drive. The file does not
-    /// need to exist.
-    ///
-    /// # Errors
-    /// `Invalid` for a malformed path or a folder with all projects of a server; `Denied` inside
-    /// another user's mount; errors from reading the mount table.
-    pub fn resolve(argument: &Path) -> Result<Self> {
-        Self::in_mounts(
-            &mount_table::all()?,
-            argument,
-            &normalize(&absolute(argument)?),
-        )
-    }
-
-    /// Like [`DriveTarget::resolve`], but `argument` may also start with the name of a mounted
-    /// project, such as `photos/2026`.
-    ///
-    /// # Errors
-    /// Same as [`DriveTarget::resolve`].
-    pub fn find(argument: &Path) -> Result<Self> {
-        let target = Self::resolve(argument)?;
-        if target.source.is_some() {
-            return Ok(target);
-        }
-
-        let mut names = argument.components();
-        let Some(Component::Normal(project)) = names.next() else {
-            return Ok(target);
-        };
-        let mounts = mount_table::list()?;
-        let Some(source) = mounts
-            .iter()
-            .find_map(|mount| named_project(mount, project))
-        else {
-            return Ok(target);
-        };
-
-        let path = DrivePath::parse(names.as_path().as_os_str().as_bytes())?;
-        Ok(Self {
-            source: Some(source),
-            path,
-        })
-    }
-
-    fn in_mounts(mounts: &[MountEntry], argument: &Path, absolute: &Path) -> Result<Self> {
-        let nearest = mounts
-            .iter()
-            .filter(|mount| absolute.starts_with(&mount.dir))
-            .max_by_key(|mount| mount.dir.as_os_str().len());
-
-        let (source, relative_path) = match nearest {
-            Some(mount) if !mount.is_trusted() => {
-                let dir = mount.dir.display();
-                let user = mount.user().map_or("?".into(), user_name);
-                let message = format!("{dir} was mounted by {user}: run this command as that user");
-                return Err(Error::denied(message));
-            }
-            Some(mount) => {
-                let relative_path = absolute
-                    .strip_prefix(&mount.dir)
-                    .map_err(|_| Error::invalid("the path is not below its mount"))?;
-                let (source, relative_path) = split_project(mount, relative_path)?;
-                (Some(source), relative_path)
-            }
-            None if argument
-                .components()
-                .any(|part| matches!(part, Component::CurDir | Component::ParentDir)) =>
-            {
-                let message = format!("{} is not in a Larder mount", absolute.display());
-                let hint = "give a path inside a mount, or a path from the root of the drive, such \
-                            as /photos";
-                return Err(Error::invalid(message).with_hint(hint));
-            }
-            None => (None, argument),
-        };
-
-        Ok(Self {
-            source,
-            path: DrivePath::parse(relative_path.as_os_str().as_bytes())?,
-        })
-    }
-
-    /// Returns the path within the drive, in the format that requests use.
-    pub fn bytes(&self) -> Vec<u8> {
-        let names: Vec<&[u8]> = self
-            .path
-            .names()
-            .iter()
-            .map(|name| name.as_bytes())
-            .collect();
-        names.join(&b'/')
-    }
-}
-
-/// Splits a path in `mount` into the source of its project and the path in that project.
-///
-/// # Errors
-/// `Invalid` for the top folder of a mount of all projects.
-fn split_project<'a>(mount: &MountEntry, path: &'a Path) -> Result<(PathBuf, &'a Path)> {
-    if !mount.shows_all_projects() {
-        return Ok((mount.source.clone(), path));
-    }
-
-    let mut names = path.components();
-    let Some(folder) = names.next() else {
-        let message = format!("{} contains several projects", mount.dir.display());
-        return Err(Error::invalid(message).with_hint(choose_hint(&projects_of(mount))));
-    };
-
-    // A device's project is selected by ID, because its name could be the ID of another one.
-    let name = folder.as_os_str().to_string_lossy();
-    let known = KnownProjects::read(&mount.data())
-        .unwrap_or_default()
-        .projects;
-    let project = match known.iter().find(|known| known.name == name) {
-        Some(known) => known.id.as_str(),
-        None => &name,
-    };
-    Ok((source::one_project(&mount.data(), project), names.as_path()))
+/// Returns the error for the top folder of `mount`, if a command needs one of the projects in it.
+pub fn several_projects_error(mount: &MountEntry) -> Error {
+    let message = format!("{} contains several projects", mount.dir.display());
+    Error::invalid(message).with_hint(choose_hint(&projects_of(mount)))
 }
 
 fn choose_hint(mounted: &[(PathBuf, PathBuf)]) -> String {
@@ -167,28 +39,6 @@ pub fn mirrors(source: &Path, url: &str) -> bool {
     origin.is_ok_and(|origin| {
         origin.is_some_and(|origin| origin.server == RegisteredServer::first_url(url))
     })
-}
-
-/// Returns the source of the project that the user knows as `name`, if `mount` shows it.
-fn named_project(mount: &MountEntry, name: &OsStr) -> Option<PathBuf> {
-    let MountSource { data, scope } = MountSource::parse(&mount.source);
-    let name = name.to_str()?;
-    let Some(origin) = OriginFile::read(&data).ok()? else {
-        // On a server, any other first name is a folder of the home project.
-        let shows_home = matches!(scope, Scope::Default | Scope::AllProjects);
-        return (shows_home && name == HOME).then_some(data);
-    };
-
-    let known = KnownProjects::read(&data).ok()?;
-    let project = known
-        .find(name)
-        .or_else(|| known.find(origin.id_of(name)?))?;
-    let is_shown = match scope {
-        Scope::AllProjects => project.is_shown(),
-        Scope::Project(id) => id == project.id,
-        Scope::Default => true,
-    };
-    is_shown.then(|| source::one_project(&data, &project.id))
 }
 
 /// Returns the source and the local path of each project that `mount` shows. For a mount of all
@@ -216,16 +66,15 @@ fn projects_of(mount: &MountEntry) -> Vec<(PathBuf, PathBuf)> {
     names.map(|name| entry(&name, &name)).collect()
 }
 
-/// Returns the mount of all projects whose top folder is `folder`, if this user can trust it.
+/// Returns the mount of all projects whose top folder is `folder`.
 ///
 /// # Errors
-/// `Invalid` for an empty path; errors from reading the mount table.
+/// Errors from [`Location::parse`].
 pub fn all_projects_at(folder: &Path) -> Result<Option<MountEntry>> {
-    let path = normalize(&absolute(folder)?);
-    let mount = mount_table::all()?
-        .into_iter()
-        .rfind(|mount| mount.dir == path);
-    Ok(mount.filter(|mount| mount.is_trusted() && mount.shows_all_projects()))
+    Ok(match Location::parse(folder)? {
+        Location::AllProjects(mount) => Some(mount),
+        _ => None,
+    })
 }
 
 /// Returns the data directory of the drive whose projects are mounted at `folder`.
@@ -272,9 +121,9 @@ pub fn absolute(path: &Path) -> Result<PathBuf> {
 /// Checks that a folder is outside any mount, and can therefore be synced.
 ///
 /// # Errors
-/// `Invalid` for a folder in a mount; errors from [`DriveTarget::resolve`].
+/// `Invalid` for a folder in a mount; errors from [`Location::parse`].
 pub fn check_outside_mounts(dir: &Path) -> Result<()> {
-    if all_projects_at(dir)?.is_some() || DriveTarget::resolve(dir)?.source.is_some() {
+    if !matches!(Location::parse(&absolute(dir)?)?, Location::Outside(_)) {
         let message = format!(
             "{} is inside a Larder mount, which is already kept in sync",
             dir.display()
@@ -284,66 +133,41 @@ pub fn check_outside_mounts(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the drive path of `other`, which must be in the same drive as `argument`.
-///
-/// # Errors
-/// `Invalid` if it is in another drive; errors from [`DriveTarget::resolve`].
-pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath> {
-    let first = DriveTarget::find(argument)?;
-    let second = DriveTarget::find(other)?;
-    if first.source != second.source {
-        let message = format!(
-            "{} and {} are not in the same project",
-            argument.display(),
-            other.display()
-        );
-        let example = argument.with_file_name(other.file_name().unwrap_or_default());
-        let hint = format!(
-            "use a path such as {}",
-            shell_quote(&example.to_string_lossy())
-        );
-        return Err(Error::invalid(message).with_hint(hint));
-    }
-    Ok(second.path)
-}
-
 /// Returns the source of the remote project that contains `path`, and the path within it.
 ///
 /// # Errors
-/// `Invalid` if the path is not in a remote mount; errors from reading the mount table.
+/// `Invalid` if the path is not in a remote mount; errors from [`Location::parse`].
 pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
-    let target = DriveTarget::find(path)?;
-    let Some(source) = target.source.clone() else {
+    let target = match Location::parse(path)? {
+        Location::AllProjects(mount) => return Err(several_projects_error(&mount)),
+        Location::Mounted { target, .. } => Some(target),
+        Location::Project { project, path } => {
+            mounted_source(&project)?.map(|source| DriveTarget { source, path })
+        }
+        Location::Outside(_) => None,
+    };
+    let Some(target) = target else {
         return Err(Error::invalid(format!(
             "{} is not in a mount of a server's project",
             path.display()
         )));
     };
-    if !is_device(&MountSource::parse(&source).data) {
+    if !is_device(&MountSource::parse(&target.source).data) {
         return Err(not_remote_error(&path.display().to_string()));
     }
-    Ok((source, target))
+    Ok((target.source.clone(), target))
 }
 
-/// Returns the path that `argument` leads to, if it goes through a symlink in or into a mount.
-/// Commands that act on content use this, because a symlink has none.
+/// Returns the path that `argument` leads to, if it goes through a symlink inside a mount. Commands
+/// that act on content use this, because a symlink has none.
 ///
 /// # Errors
-/// `NotFound` for a dangling symlink in a mount.
+/// `NotFound` for a dangling symlink in a mount; errors from [`Location::parse`].
 pub fn follow_symlinks(argument: &Path) -> Result<PathBuf> {
-    let has_source = |found: Result<DriveTarget>| found.is_ok_and(|found| found.source.is_some());
-    let is_in_mount = has_source(DriveTarget::resolve(argument));
-    // `PROJECT/PATH` is not a local path, even if a local symlink has that name.
-    let names_project = !is_in_mount && has_source(DriveTarget::find(argument));
-    // Rebuilding a path drops its trailing slash, which would follow the symlink.
-    let is_symlink = |path: &Path| path.components().as_path().is_symlink();
-    if names_project || !argument.ancestors().any(is_symlink) {
-        return Ok(argument.to_owned());
-    }
-
-    match argument.canonicalize() {
-        Ok(resolved) if is_in_mount || has_source(DriveTarget::resolve(&resolved)) => Ok(resolved),
-        Err(error) if is_in_mount => Err(Error::io(argument.display().to_string(), error)),
+    match Location::parse(argument)? {
+        Location::Mounted { local, .. } if local.ancestors().any(Path::is_symlink) => local
+            .canonicalize()
+            .map_err(|e| Error::io(argument.display().to_string(), e)),
         _ => Ok(argument.to_owned()),
     }
 }
@@ -562,42 +386,6 @@ pub fn normalize(path: &Path) -> PathBuf {
 mod tests {
     use super::*;
     use larder_core::ErrorKind;
-
-    const TABLE: &[u8] = b"/my\\040data /mnt/a\\134b fuse.larder rw,nosuid,user_id=0 0 0\n\
-                           /other /mnt/a\\134b/deep fuse.larder rw,user_id=0 0 0\n\
-                           /data /home/eve/x fuse.larder rw,user_id=4294967294,group_id=0 0 0\n";
-
-    #[test]
-    fn paths_in_mounts_of_other_users_are_rejected() {
-        let path = Path::new("/home/eve/x/file");
-        let rejected = DriveTarget::in_mounts(&mount_table::parse(TABLE), path, path)
-            .expect_err("other users' mounts are rejected");
-        assert!(rejected.to_string().contains("4294967294"), "{rejected}");
-    }
-
-    #[test]
-    fn innermost_mount_wins_and_other_paths_are_drive_paths() {
-        let find = |path: &str| {
-            let path = Path::new(path);
-            DriveTarget::in_mounts(&mount_table::parse(TABLE), path, &normalize(path))
-                .expect("the path is found")
-        };
-        assert_eq!(find("/mnt/a\\b/x/../y").path.to_string(), "/y");
-        assert_eq!(find("/mnt/a\\b/deep/x").source, Some("/other".into()));
-        assert_eq!(find("/docs/a").source, None);
-        assert_eq!(find("/docs/a").path.to_string(), "/docs/a");
-    }
-
-    #[test]
-    fn dot_relative_paths_must_be_in_a_mount() {
-        for relative in [".", "..", "./a", "a/../b"] {
-            let absolute = Path::new("/home/anna");
-            let rejected =
-                DriveTarget::in_mounts(&mount_table::parse(TABLE), Path::new(relative), absolute);
-            let rejected = rejected.expect_err(relative).to_string();
-            assert_eq!(rejected, "/home/anna is not in a Larder mount");
-        }
-    }
 
     #[test]
     fn one_failing_drive_does_not_stop_the_others() {

@@ -409,10 +409,47 @@ fn purge_does_not_mistake_a_project_for_a_folder_in_home() {
 
     let rejected = env.run(&["deleted", "--purge", "photos"], 60);
     assert!(
-        rejected.code() != 0 && rejected.stderr.contains("PROJECT/PATH"),
+        rejected.code() != 0 && rejected.stderr.contains("nothing was deleted"),
         "{rejected}"
     );
     env.run(&["restore", "home/photos/beach.jpg"], 60).ok();
+}
+
+#[test]
+fn every_command_on_the_server_reads_a_project_path() {
+    let env = TestEnv::new();
+    let server = env.start();
+    env.run(&["project", "add", "photos"], 60).ok();
+    let mut client = server.client();
+    client.ok("MKCOL", "/dav/home/photos", &[], b"");
+    client.ok("MKCOL", "/dav/photos/trip", &[], b"");
+    let lock = b"<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
+    for (url, content) in [("/dav/photos/a", "sand"), ("/dav/home/photos/a", "x")] {
+        client.ok("PUT", url, &[], content.as_bytes());
+        client.ok("LOCK", url, &[], lock);
+    }
+
+    let status = env.run(&["status", "photos/a"], 60).ok();
+    assert!(status.stdout.contains("4 B"), "{status}");
+
+    env.run(&["admin", "unlock", "photos/a"], 60).ok();
+    let statuses = ["/dav/photos/a", "/dav/home/photos/a"].map(|url| {
+        client
+            .send("DELETE", url, &[], b"")
+            .expect("it responds")
+            .status
+    });
+    assert_eq!(statuses, [204, 423]);
+
+    client.ok("PUT", "/dav/photos/trip/b", &[], b"");
+    for (path, page) in [
+        ("photos/trip", "/p/photos/trip\n"),
+        ("photos/trip/b", "/p/photos/trip?open=b\n"),
+    ] {
+        let url = env.run(&["admin", "url", path], 60).ok();
+        assert!(url.stdout.ends_with(page), "{url}");
+    }
+    assert_eq!(env.json(&["deleted", "--purge", "photos"], 60)["purged"], 1);
 }
 
 #[test]

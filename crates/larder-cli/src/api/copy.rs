@@ -8,10 +8,11 @@ use super::move_guard::MoveGuard;
 use super::upload::UnfinishedUploads;
 use crate::context::CliContext;
 use crate::escape;
+use crate::location::{Location, is_local_path, two_meanings_error};
+use crate::output::count;
 use crate::progress::Bar;
-use crate::project_path::{ProjectPath, is_local_path};
+use crate::project_path::ProjectPath;
 use crate::sync_state::{own_files, shared_ids};
-use crate::target::{DriveTarget, drive_at};
 use clap::Args;
 use larder_client::HttpOrigin;
 use larder_client::transfer::{
@@ -27,7 +28,7 @@ use larder_system::shell::shell_quote;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Copy files to or from a project without mounting it
 ///
@@ -47,6 +48,9 @@ pub struct CopyArgs {
     /// the project
     #[arg(long = "move", conflicts_with_all = ["list", "cancel"])]
     is_move: bool,
+    /// Also upload the items that .larderignore files exclude
+    #[arg(long, conflicts_with_all = ["list", "cancel"])]
+    no_ignore: bool,
     /// Download priority, from 1 (lowest) to 10 (highest). A higher priority uses more connections
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=10))]
     priority: u8,
@@ -89,6 +93,7 @@ impl CopyArgs {
             context,
             bar: Bar::default(),
             has_skipped: AtomicBool::new(false),
+            ignored_count: AtomicU64::new(0),
         };
 
         // A move is always an upload. `direction` could mistake a resumed move for a download,
@@ -101,6 +106,11 @@ impl CopyArgs {
                 .try_for_each(|from| self.download(from, to, &output))
         };
         output.bar.clear();
+        let ignored_count = output.ignored_count.into_inner();
+        if ignored_count > 0 {
+            let items = count(ignored_count, "item");
+            eprintln!("Excluded by .larderignore: {items} (add --no-ignore to copy everything)");
+        }
         outcome?;
 
         Ok(if output.has_skipped.into_inner() {
@@ -113,6 +123,16 @@ impl CopyArgs {
     /// Rejects a name that is both a local path and a project, if another path is in a mount. For
     /// example, `larder copy home ~/Larder/team` must not upload a local folder `home` by mistake.
     fn check_unambiguous(&self, context: &CliContext) -> Result<()> {
+        // A path that cannot be parsed has no place.
+        for path in &self.paths {
+            match Location::parse(Path::new(path)) {
+                Err(error) if error.kind() == ErrorKind::Invalid && !is_local_path(path) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+
         let in_place = |place| {
             self.paths
                 .iter()
@@ -128,11 +148,7 @@ impl CopyArgs {
                 .find_for(context, &ProjectPath::parse(mounted)?)?;
             let name = path.split('/').next().unwrap_or_default();
             if existing(server.resolve_project(name))?.is_some() {
-                let message = format!("{name} is both a local path and a project");
-                return Err(Error::invalid(message).with_hint(format!(
-                    "write {} for the local path, or run this in another folder for the project",
-                    shell_quote(&format!("./{path}"))
-                )));
+                return Err(two_meanings_error(Path::new(path), None));
             }
         }
         Ok(())
@@ -191,6 +207,9 @@ impl CopyArgs {
                 let paths = format!("{} to {}", shell_quote(&file), to.named().pasteable(path));
                 output.copied(&format!("{verb} {paths}"), &value);
             }
+            UploadEvent::Ignored(_) => {
+                output.ignored_count.fetch_add(1, Ordering::Relaxed);
+            }
             UploadEvent::Skipped(file, error) => {
                 output.skipped(&file.display().to_string(), &error)
             }
@@ -202,6 +221,7 @@ impl CopyArgs {
             origin,
             ids,
             own_files: &own_files(output.context),
+            obeys_ignore_files: !self.no_ignore,
             clock: Clock::system(),
             random: random::fill,
             on_event,
@@ -291,10 +311,12 @@ impl Place {
     fn of(path: &str) -> Self {
         let local = Path::new(path);
         let exists = local.symlink_metadata().is_ok();
-        let is_in_mount = DriveTarget::resolve(local).is_ok_and(|found| found.source.is_some())
-            || drive_at(local).is_ok_and(|data| data.is_some());
+        let is_in_mount = matches!(
+            Location::parse(local),
+            Ok(Location::Mounted { .. } | Location::AllProjects(_))
+        );
 
-        // Inside a mount, a missing name without a leading `.` or `/` may be that of a project.
+        // Inside a mount, a missing name without a leading `.` or `/` is no local file to upload.
         if is_in_mount && (exists || is_local_path(path)) {
             Place::Mount
         } else if exists {
@@ -362,6 +384,8 @@ struct Output<'a> {
     context: &'a CliContext,
     bar: Bar,
     has_skipped: AtomicBool,
+    /// The number of items that ignore files have excluded. A folder counts as one.
+    ignored_count: AtomicU64,
 }
 
 impl Output<'_> {

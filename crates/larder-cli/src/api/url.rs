@@ -1,4 +1,4 @@
-//! `larder admin url`: finds the page of the web app for a path in a mount.
+//! `larder admin url`: finds the page of the web app for a file or folder.
 
 use super::api_server::ServerOption;
 use crate::context::CliContext;
@@ -7,14 +7,15 @@ use crate::target;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
+use larder_rest_proto::FileType;
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Print the address of a file or folder in the web app
 #[derive(Args, Debug)]
 pub struct UrlArgs {
-    /// File or folder in a mount
+    /// A path in a mount, or a project path
     path: String,
     /// Open the pane with the file's versions
     #[arg(long)]
@@ -25,9 +26,9 @@ impl UrlArgs {
     /// Prints the URL, with an address that works from this machine.
     ///
     /// # Errors
-    /// `Invalid` if the path is not in a mount; `Unavailable` if a local drive is not being served.
+    /// `Invalid` if the path is not in a project; `Unavailable` if a local drive is not being served.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let mut local: PathBuf = target::absolute(Path::new(&self.path))?;
+        let mut local = PathBuf::from(&self.path);
         // The web app has no page for the folder that lists the projects.
         if let Some((_, first_project)) = target::projects_in(&local)?.into_iter().next() {
             local = first_project;
@@ -47,7 +48,15 @@ impl UrlArgs {
         };
 
         let mut names: Vec<String> = target.path.split_terminator('/').map(encoded).collect();
-        let file = if local.is_dir() { None } else { names.pop() };
+        let is_folder = if target.source.is_some() {
+            local.is_dir()
+        } else {
+            let project = server.project_api_path(&target.project)?;
+            let entry = format!("{project}/files/{}?meta", names.join("/"));
+            names.is_empty()
+                || server.request("GET", &entry, None)?["type"] == json!(FileType::Folder)
+        };
+        let file = if is_folder { None } else { names.pop() };
         url += &format!("/p/{}/{}", encoded(&target.project), names.join("/"));
         if let Some(file) = file {
             let pane = if self.versions { "&details" } else { "" };

@@ -3,6 +3,7 @@
 //! A *pair* is a local folder together with the folder on a server that it is synced with.
 
 use crate::context::CliContext;
+use crate::location::Location;
 use crate::output::Table;
 use crate::sync_state::synced_pairs;
 use crate::{escape, progress, target};
@@ -68,14 +69,22 @@ impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let pairs = synced_pairs(context);
-        let synced = self.path.as_ref().and_then(|path| {
-            let path = std::fs::canonicalize(path).ok()?;
+        let local = match self
+            .path
+            .as_deref()
+            .map(Location::parse_or_local)
+            .transpose()?
+        {
+            Some(Location::Outside(local)) => Some(local),
+            _ => None,
+        };
+        let synced = local.clone().filter(|path| path.exists()).and_then(|path| {
             let candidates = pairs.iter().filter(|pair| pair.syncs(&path));
             let pair = candidates.max_by_key(|pair| pair.local.components().count())?;
             Some((pair, path))
         });
 
-        let published = match &self.path {
+        let published = match &local {
             Some(path) if synced.is_none() => PublishedFolder::containing(context, path)?,
             _ => None,
         };
@@ -213,23 +222,8 @@ impl PublishedFolder {
     }
 
     /// Returns the published folder that contains `path`, and the matching path in its project.
+    /// `path` has no symlinks, and may be that of a conflict copy that does not exist locally.
     fn containing(context: &CliContext, path: &Path) -> Result<Option<(Self, PathBuf)>> {
-        // A mount may be inside a published folder.
-        let is_in_mount = context
-            .target(path)
-            .is_ok_and(|found| found.source.is_some());
-        if is_in_mount || target::drive_at(path)?.is_some() {
-            return Ok(None);
-        }
-
-        // A conflict copy does not exist locally, so only its folder can be canonicalized.
-        let path = target::normalize(&target::absolute(path)?);
-        let canonical = path.ancestors().find_map(|ancestor| {
-            let rest = path.strip_prefix(ancestor).ok()?;
-            Some(ancestor.canonicalize().ok()?.join(rest))
-        });
-        let path = canonical.unwrap_or(path);
-
         let candidates = Self::all(context)?.into_iter().filter_map(|folder| {
             let in_project = folder.remote.join(path.strip_prefix(&folder.local).ok()?);
             Some((folder, in_project))

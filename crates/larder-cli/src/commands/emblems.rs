@@ -2,6 +2,7 @@
 
 use super::transfers::Selection;
 use crate::context::CliContext;
+use crate::location::Location;
 use crate::{output, target};
 use clap::Args;
 use larder_core::{Error, Result, percent};
@@ -137,23 +138,20 @@ impl Folder {
 
     /// Returns the folder's emblems, or `None` if they are unchanged.
     fn poll(&self, context: &CliContext) -> Result<Option<FolderEmblems>> {
-        let (source, path) = match target::all_projects_at(&self.path)? {
-            Some(mount) => (Some(mount.source), None),
-            None => {
-                let target = target::DriveTarget::resolve(&self.path)?;
-                (target.source.clone(), Some(target.bytes()))
+        let (source, path) = match Location::parse(&target::absolute(&self.path)?)? {
+            Location::AllProjects(mount) => (mount.source, None),
+            Location::Mounted { target, .. } => (target.source.clone(), Some(target.bytes())),
+            Location::Project { .. } | Location::Outside(_) => {
+                return transfer_emblems(context, &self.path).map(Some);
             }
         };
-        if source.is_none() {
-            return transfer_emblems(context, &self.path).map(Some);
-        }
 
         let request = ControlRequest::Emblems {
             path,
             known_revision: self.settled_revision,
         };
         client::decode(&super::status::send_to_server(
-            &context.store_in(source)?,
+            &context.store_in(Some(source))?,
             &request,
         )?)
     }

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 /// Stream changes, fetches and pushes as they happen
 #[derive(Args, Debug)]
 pub struct EventsArgs {
-    /// Show only events at or below this path, in a mount or in the drive [default: the whole
+    /// Show only events at or below this path, in a mount or a project [default: the whole
     /// drive]
     path: Option<PathBuf>,
 }

@@ -6,7 +6,7 @@ use super::serve::base_plan;
 use crate::api::api_server::ServerOption;
 use crate::context::CliContext;
 use crate::output::{Fields, Table};
-use crate::project_path::{ProjectPath, is_local_path};
+use crate::project_path::ProjectPath;
 use crate::sync_state::{own_files, state_directory};
 use crate::{device_process, escape, progress, prompt, target};
 use clap::{Args, Subcommand};
@@ -131,7 +131,8 @@ fn serve(context: &CliContext, store: StoreSettings, stay: bool) -> Result<ExitC
     }
 }
 
-/// Checks the local folder `dir`, and pairs it with `remote`, which is a project and a path.
+/// Checks the local folder `dir`, and pairs it with `remote`, which is the result of
+/// [`destination`] or the path in a schedule.
 ///
 /// # Errors
 /// `Invalid` for a folder in a mount or one of Larder's own; errors from looking up the project.
@@ -154,10 +155,10 @@ pub fn resolve(
     }
 
     let (name, path) = remote.split_once('/').unwrap_or((remote, ""));
-    if name.is_empty() || remote.contains("://") {
-        let problem =
-            format!("invalid folder {remote:?}: expected a project and a path, such as home/docs");
-        return Err(Error::invalid(problem).with_hint("for another server, add --server URL"));
+    if name.is_empty() {
+        return Err(Error::invalid(format!(
+            "{remote} does not start with a project"
+        )));
     }
     let path = DrivePath::parse(path)?;
     let names: Vec<_> = path
@@ -185,17 +186,23 @@ pub fn resolve(
 /// of `login`.
 ///
 /// # Errors
-/// `Invalid` for any other local path; errors from looking up the project.
+/// `Invalid` for a mount of another drive; errors from [`ProjectPath::parse`], and from looking up
+/// the project.
 pub fn destination(
     context: &CliContext,
     login: &RegisteredServer,
     argument: &str,
 ) -> Result<String> {
-    if !is_local_path(argument) {
-        return Ok(argument.to_owned());
+    let target = ProjectPath::parse(argument)?;
+    let join = |name: &str| {
+        format!("{name}/{}", target.path)
+            .trim_end_matches('/')
+            .to_owned()
+    };
+    if target.source.is_none() {
+        return Ok(join(&target.project));
     }
 
-    let target = ProjectPath::parse(argument)?;
     let server = ServerOption::default().find_for(context, &target)?;
     if server.login().is_none_or(|other| other.url != login.url) {
         let message = format!("{argument} is not in a mount of {}", login.address());
@@ -205,7 +212,7 @@ pub fn destination(
     // A mount knows its project by ID, but the list of folders shows the name.
     let project = server.request("GET", &server.project_api_path(&target.project)?, None)?;
     let Project { name, .. } = client::decode(&project)?;
-    Ok(format!("{name}/{}", target.path))
+    Ok(join(&name))
 }
 
 /// Returns the options of a sync without flags.

@@ -8,9 +8,10 @@ use crate::api::api_server::{ApiObject, ApiServer, ServerOption};
 use crate::api::folders;
 use crate::api::undo::format_problems;
 use crate::context::CliContext;
+use crate::location::Location;
 use crate::named_path::{NamedPath, pasteable};
 use crate::output::{Table, count, size};
-use crate::project_path::{ProjectPath, is_local_path};
+use crate::project_path::ProjectPath;
 use crate::purge::{collect_garbage, explain_full_disk, format_purged};
 use crate::version_times::VersionsAt;
 use crate::{escape, progress, prompt, target};
@@ -109,6 +110,14 @@ pub struct RestoreArgs {
 /// A deleted entry, and its path as it is printed.
 type Deletion = (String, ApiObject<DeletedFile>);
 
+/// A folder whose deleted files are listed.
+enum ListedFolder {
+    /// A PATH argument, or the mount point of a project.
+    Path(PathBuf),
+    /// The name of a project that is not mounted.
+    Unmounted(String),
+}
+
 /// A path, together with the server that holds its history.
 struct PathHistory {
     server: ApiServer,
@@ -166,8 +175,14 @@ impl DeletedArgs {
         let mut next = None;
         let mut more = String::new();
         // A project that fails must not hide the files of the others.
-        let outcome = target::for_each_drive(folders, |argument| {
-            let history = PathHistory::find(context, &argument)?;
+        let outcome = target::for_each_drive(folders, |folder| {
+            let (history, argument) = match folder {
+                ListedFolder::Path(path) => (PathHistory::find(context, &path)?, path),
+                ListedFolder::Unmounted(name) => {
+                    let history = PathHistory::in_project(context, name.clone(), String::new())?;
+                    (history, name.into())
+                }
+            };
             let folder = history.named(&argument);
             let page = self.list(context, &history)?;
             for mut file in page.items {
@@ -196,18 +211,20 @@ impl DeletedArgs {
     }
 
     /// Returns the folders to list, each within one project.
-    fn folders(&self, context: &CliContext) -> Result<Vec<PathBuf>> {
+    fn folders(&self, context: &CliContext) -> Result<Vec<ListedFolder>> {
         if let Some(path) = &self.path {
-            return target::split_by_project(path);
+            let paths = target::split_by_project(path)?;
+            return Ok(paths.into_iter().map(ListedFolder::Path).collect());
         }
         let expanded = folders::expand(context, &ServerOption::default(), None);
         if let Ok(folders) = &expanded
             && !folders.is_empty()
         {
-            return Ok(folders
-                .iter()
-                .map(|folder| folder.argument.clone())
-                .collect());
+            let listed = folders.iter().map(|folder| match folder.target.source {
+                Some(_) => ListedFolder::Path(folder.argument.clone()),
+                None => ListedFolder::Unmounted(folder.target.project.clone()),
+            });
+            return Ok(listed.collect());
         }
 
         // A drive whose disk is missing must not be mistaken for a mount of another server.
@@ -217,10 +234,13 @@ impl DeletedArgs {
         // Mounts have a history even if their server is unreachable, or belongs to another user.
         let mounted = target::mounted_projects()?;
         if context.options.data.is_none() && !mounted.is_empty() {
-            return Ok(mounted.into_iter().map(|(_, dir)| dir).collect());
+            return Ok(mounted
+                .into_iter()
+                .map(|(_, dir)| ListedFolder::Path(dir))
+                .collect());
         }
         // A drive that has never been served has no users, and only the project `home`.
-        expanded.map(|_| vec!["/".into()])
+        expanded.map(|_| vec![ListedFolder::Path("/".into())])
     }
 
     /// Returns a page of what was deleted at or below `folder`, or else of what the deleted `folder`
@@ -296,7 +316,7 @@ impl RestoreArgs {
     ) -> Result<RestoredFile> {
         let history = PathHistory::find(context, path)?;
         let to = match &self.to {
-            Some(to) => Some(history.resolve_in_same_project(path, to)?),
+            Some(to) => Some(history.resolve_in_same_project(context, path, to)?),
             None => None,
         };
 
@@ -344,8 +364,10 @@ impl RestoreArgs {
 
 impl PathHistory {
     fn find(context: &CliContext, argument: &Path) -> Result<Self> {
-        if let Some(history) = Self::in_project(context, argument)? {
-            return Ok(history);
+        if let Location::Project { project, path } = Location::parse(argument)?
+            && context.mounted_source(&project)?.is_none()
+        {
+            return Self::in_project(context, project, path.to_text());
         }
         let (store, path) = context.resolve(argument)?;
         Self::in_drive(store, path)
@@ -371,17 +393,8 @@ impl PathHistory {
         })
     }
 
-    /// Interprets `argument` as `PROJECT/PATH`.
-    ///
-    /// Returns `None` for a local path or a path in a mount.
-    fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
-        let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else {
-            return Ok(None);
-        };
-        if context.target(argument)?.source.is_some() {
-            return Ok(None);
-        }
-        let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
+    /// Returns the history of `path` in a project of the default server.
+    fn in_project(context: &CliContext, project: String, path: String) -> Result<Self> {
         let server = ServerOption::default().find(context)?;
         let api_path = match server.project_api_path(&project) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -392,13 +405,13 @@ impl PathHistory {
             found => found?,
         };
 
-        Ok(Some(Self {
+        Ok(Self {
             api_path,
             server,
             project: Some(project),
             path,
             store: None,
-        }))
+        })
     }
 
     /// Pairs the path with the `argument` that it was found by.
@@ -575,35 +588,39 @@ impl PathHistory {
 
     /// Resolves `destination_path`, which must be in the same project. `original` is the argument
     /// that `self` was created from.
-    fn resolve_in_same_project(&self, original: &Path, destination_path: &Path) -> Result<String> {
-        let Some(project) = &self.project else {
-            return Ok(target::resolve_in_same_drive(original, destination_path)?.to_text());
+    fn resolve_in_same_project(
+        &self,
+        context: &CliContext,
+        original: &Path,
+        destination: &Path,
+    ) -> Result<String> {
+        let path = if let Some(project) = &self.project {
+            let parsed = ProjectPath::parse(&destination.to_string_lossy())?;
+            (parsed.project == *project).then_some(parsed.path)
+        } else {
+            let (store, path) = context.resolve(destination)?;
+            let is_same = self
+                .store
+                .as_ref()
+                .is_some_and(|own| own.source() == store.source());
+            is_same.then_some(DrivePath::parse(path)?.to_text())
         };
-        let destination = ProjectPath::parse(&destination_path.to_string_lossy())?;
-        if destination.project != *project {
-            let message = format!("{} is not in project {project}", destination_path.display());
-            return Err(Error::invalid(message)
-                .with_hint(format!("use a path such as {project}/{}", self.path)));
-        }
-        Ok(destination.path)
+
+        path.ok_or_else(|| {
+            let message = format!(
+                "{} and {} are not in the same project",
+                original.display(),
+                destination.display()
+            );
+            let example = original.with_file_name(destination.file_name().unwrap_or_default());
+            Error::invalid(message).with_hint(format!("use a path such as {}", pasteable(&example)))
+        })
     }
 }
 
 /// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
 /// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
-    // Reject a relative path outside a mount, such as `photos/2026`. The listing reads it as
-    // PROJECT/PATH, but the purge would read it as a path in `home` and remove different files.
-    if let Some(path) = &path
-        && !is_local_path(&path.to_string_lossy())
-        && context.target(path)?.source.is_none()
-    {
-        return Err(
-            Error::invalid("cannot purge a PROJECT/PATH that is not in a mount")
-                .with_hint("give a path in a mount, or /PATH for a path in the project home"),
-        );
-    }
-
     let (store, path) = match path {
         Some(path) => context
             .resolve(&path)

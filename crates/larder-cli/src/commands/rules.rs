@@ -227,8 +227,8 @@ fn reject_local_path(line: &str) -> Result<()> {
         return Ok(());
     };
 
-    let local_path = Path::new(rule.pattern.as_str());
-    let Ok((_, target)) = remote(local_path) else {
+    let local_path = Path::new(".").join(rule.pattern.as_str());
+    let Ok((_, target)) = remote(&local_path) else {
         return Ok(());
     };
     if target.path == rule_path || local_path.symlink_metadata().is_err() {

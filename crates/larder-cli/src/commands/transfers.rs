@@ -2,8 +2,9 @@
 
 use super::limit::mode;
 use crate::context::CliContext;
+use crate::location::Location;
 use crate::output::{self, Fields, count};
-use crate::target::{self, DriveTarget};
+use crate::target;
 use crate::transfer_text::{MAX_ROWS, add_totals, table};
 use crate::{device_process, progress, screen};
 use clap::Args;
@@ -124,21 +125,21 @@ impl Selection {
     pub fn new(context: &CliContext, argument: Option<&Path>) -> Result<Self> {
         let (sources, path) = match argument {
             None => (device_process::selected(context)?, None),
-            Some(argument) => {
-                let path = resolve(argument)?;
-                if target::drive_at(&path)?.is_some() {
-                    (vec![(target::device_at(&path)?, path)], None)
-                } else if DriveTarget::find(&path)?.source.is_some() {
-                    let (source, found) = target::remote(&path)?;
-                    let in_drive = TransferPath::Drive(found.bytes());
-                    (vec![(source, path)], Some(in_drive))
-                } else {
-                    (
-                        device_process::selected(context)?,
-                        Some(TransferPath::Local(path)),
-                    )
+            Some(argument) => match Location::parse_or_local(argument)? {
+                Location::AllProjects(_) => {
+                    let device = target::device_at(argument)?;
+                    (vec![(device, argument.to_owned())], None)
                 }
-            }
+                Location::Mounted { .. } | Location::Project { .. } => {
+                    let (source, found) = target::remote(argument)?;
+                    let in_drive = TransferPath::Drive(found.bytes());
+                    (vec![(source, argument.to_owned())], Some(in_drive))
+                }
+                Location::Outside(local) => (
+                    device_process::selected(context)?,
+                    Some(TransferPath::Local(local)),
+                ),
+            },
         };
 
         let mut devices = Vec::new();
@@ -162,25 +163,4 @@ impl Selection {
         }
         Ok(())
     }
-}
-
-/// Resolves the symlinks in a path outside the mounts, as far as the path exists. A path in a mount
-/// is returned without being accessed, and so is `PROJECT/PATH` unless there is such a local file.
-fn resolve(argument: &Path) -> Result<PathBuf> {
-    let has_source = |found: Result<DriveTarget>| found.is_ok_and(|found| found.source.is_some());
-    if target::all_projects_at(argument)?.is_some()
-        || has_source(DriveTarget::resolve(argument))
-        || (has_source(DriveTarget::find(argument)) && !argument.exists())
-    {
-        return Ok(argument.to_owned());
-    }
-
-    let path = target::absolute(argument)?;
-    for ancestor in path.ancestors() {
-        if let Ok(mut resolved) = ancestor.canonicalize() {
-            resolved.extend(path.components().skip(ancestor.components().count()));
-            return Ok(resolved);
-        }
-    }
-    Ok(path)
 }

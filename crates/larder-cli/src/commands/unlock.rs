@@ -19,7 +19,7 @@ use std::process::ExitCode;
 /// Release the WebDAV locks on a file or folder
 #[derive(Args, Debug)]
 pub struct UnlockArgs {
-    /// File or folder in a mount or in the drive. The locks of all users are released
+    /// A path in a mount, or a project path. The locks of all users are released
     path: PathBuf,
 }
 

@@ -273,6 +273,114 @@ fn a_path_in_the_mount_names_the_servers_side_of_a_copy_or_sync() {
 }
 
 #[test]
+fn a_path_that_also_starts_with_a_project_is_refused() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let local = team.device.path("local");
+    fs::create_dir(&local).expect("the folder is created");
+    fs::write(local.join("diary"), "secret").expect("the file is written");
+    let local = local.display().to_string();
+    let run_in = |folder: &str, arguments: &[&str]| {
+        let mut command = team.device.command(arguments);
+        process::run(command.current_dir(team.file(folder)), TIMEOUT_SECS)
+    };
+
+    for arguments in [
+        &["sync", &local, "photos"][..],
+        &["publish", &local, "photos"],
+        &["admin", "schedule", "add", &local, "photos"],
+        &["copy", &local, "photos"],
+        &["share", "add", "photos"],
+        &["undo", "photos", "--since", "1h"],
+        &["versions", "photos"],
+        &["deleted", "photos"],
+        &["status", "photos"],
+        &["pin", "photos"],
+        &["pause", "photos"],
+        &["conflicts", "photos"],
+    ] {
+        let refused = run_in("private", arguments);
+        let choices = ["./photos", &team.argument("photos")];
+        assert!(
+            refused.code() == 2 && choices.iter().all(|path| refused.stderr.contains(path)),
+            "{arguments:?}: {refused}"
+        );
+    }
+
+    // A path has one meaning if no project has its first name, or in the top folder.
+    for (folder, path, url) in [
+        ("private", "./photos", "/dav/private/photos/diary"),
+        ("private", "notes", "/dav/private/notes/diary"),
+        ("", "private/top", "/dav/private/top/diary"),
+    ] {
+        let source = tempfile::tempdir().expect("the temporary folder is created");
+        fs::write(source.path().join("diary"), "secret").expect("the file is written");
+        run_in(folder, &["sync", &source.path().to_string_lossy(), path]).ok();
+        assert_eq!(team.anna().ok("GET", url, &[], b"").text(), "secret");
+    }
+    let leaked = team.owner().send("GET", "/dav/photos/diary", &[], b"");
+    assert_eq!(leaked.expect("the server responds").status, 404);
+
+    // A mount of one project does not list the others, so the server is asked for their names.
+    let single = TestEnv::new().with_mount(TIMEOUT_SECS);
+    single.log_in(team.server.address());
+    let dir = single.mount_point().display().to_string();
+    let url = format!("http://{}/home", team.server.address());
+    single
+        .run(&["mount", &url, &dir, "--daemon"], TIMEOUT_SECS)
+        .ok();
+    let mut sync = single.command(&["sync", &local, "private/notes"]);
+    let refused = process::run(sync.current_dir(&dir), TIMEOUT_SECS);
+    assert!(refused.stderr.contains("./private/notes"), "{refused}");
+    single.run(&["umount", &dir], TIMEOUT_SECS).ok();
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn commands_follow_symlinks_that_lead_into_a_mount() {
+    let Some(team) = Team::start() else { return };
+    let mut anna = team.anna();
+    anna.ok("MKCOL", "/dav/photos/trip", &[], b"");
+    for content in ["one", "two"] {
+        anna.ok("PUT", "/dav/photos/trip/a", &[], content.as_bytes());
+    }
+    let mounted = team.mount();
+    // The first link stands for a `/home` that is a symlink, and the second leads into a project.
+    let [top, trip] = [("linked", ""), ("trip", "photos/trip")].map(|(name, target)| {
+        let link = team.device.path(name);
+        std::os::unix::fs::symlink(team.file(target), &link).expect("the link is created");
+        link.display().to_string()
+    });
+    let note = team.device.path("note");
+    fs::write(&note, "note").expect("the file is written");
+    let file = format!("{trip}/a");
+
+    for arguments in [
+        &["status", &top][..],
+        &["limit", &top, "--down", "9MiB/s"],
+        &["pin", &file],
+        &["versions", &file],
+        &["restore", &file, "--version", "1"],
+        &["deleted", &trip],
+        &["conflicts", &top],
+        &["share", "list", &file],
+        &["undo", &trip, "--since", "1h", "--dry-run"],
+        &["copy", &note.display().to_string(), &trip],
+        &["include", &format!("{top}/home")],
+        &["push", &top, "--wait"],
+    ] {
+        team.run(arguments).ok();
+    }
+    for (name, content) in [("a", "one"), ("note", "note")] {
+        let stored = anna.ok("GET", &format!("/dav/photos/trip/{name}"), &[], b"");
+        assert_eq!(stored.text(), content);
+    }
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
 fn the_status_of_a_server_covers_all_projects_of_its_mount() {
     if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
         return skip(&reason);

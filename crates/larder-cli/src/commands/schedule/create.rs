@@ -103,16 +103,17 @@ impl CreateArgs {
             });
         } else {
             // Fail early, with a helpful error, if this machine is not logged in.
-            login(server)?;
+            let login = login(server)?;
+            let with = self.with.as_deref().unwrap_or_default();
+            let remote_path = folders::destination(context, login, with)?;
             // Check the project now, or a typo would go unnoticed until the first run.
-            let remote_path = self.with.as_deref().unwrap_or_default();
-            let (project, _) = remote_path.split_once('/').unwrap_or((remote_path, ""));
+            let project = remote_path.split('/').next().unwrap_or_default();
             server.project_api_path(project)?;
 
             let dir = self.dir.as_deref().unwrap_or(Path::new("."));
             new_schedule.device_id = Some("current".to_owned());
             new_schedule.local_path = Some(resolve_folder(dir)?);
-            new_schedule.remote_path = self.with.clone();
+            new_schedule.remote_path = Some(remote_path);
             new_schedule.sync_deletions = Some(!self.keep_deleted);
             new_schedule.resolve_conflicts = self.resolve.map(resolution);
         }
@@ -212,11 +213,7 @@ fn resolve_folder(dir: &Path) -> Result<String> {
             path.display()
         )));
     }
-    // A symlink may lead into a mount.
-    let canonical = path
-        .canonicalize()
-        .map_err(|e| Error::io(path.display().to_string(), e))?;
-    check_outside_mounts(&canonical)?;
+    check_outside_mounts(&path)?;
     let path = path.into_os_string().into_string();
     path.map_err(|_| Error::invalid(format!("the path of {} is not UTF-8", dir.display())))
 }

@@ -10,6 +10,7 @@ mod text;
 use crate::command_prefix::command_prefix;
 use crate::commands::push::add_device_problems;
 use crate::context::CliContext;
+use crate::location::Location;
 use crate::systemd::{SERVICE, Unit};
 use crate::transfer_text::MAX_ROWS;
 use crate::{escape, output, progress, screen, target};
@@ -34,7 +35,7 @@ use text::Detail;
 /// Show the status of the drive or a file, and active transfers
 #[derive(Args, Debug)]
 pub struct StatusArgs {
-    /// File or folder in a mount or in the drive, or the folder where a server is mounted
+    /// A path in a mount, a project path, or the folder where a server is mounted
     path: Option<PathBuf>,
     /// Refresh every second, showing as much as fits in the terminal
     #[arg(long)]
@@ -119,12 +120,13 @@ impl StatusArgs {
             return Ok((vec![context.store_in(Some(data))?], drive_status));
         }
 
-        let target = context.target(path)?;
-        let is_mounted_root = target.source.is_some() && target.path.is_root();
-        let (store, path) = context.resolve(path)?;
+        let (store, in_project) = context.resolve(path)?;
+        let is_project = in_project.is_empty()
+            && (store.project.is_some()
+                || matches!(Location::parse(path)?, Location::Mounted { .. }));
         // The status of a project is more useful than the status of its root folder.
         let request = ControlRequest::Status {
-            path: if is_mounted_root { None } else { Some(path) },
+            path: if is_project { None } else { Some(in_project) },
             space: true,
         };
         Ok((vec![store], request))
