@@ -38,6 +38,7 @@ mod history;
 mod limits;
 mod progress;
 mod projects;
+mod readers;
 mod report;
 mod rooms;
 mod schedules;
@@ -52,7 +53,7 @@ pub mod words;
 
 pub use {
     device_folders::*, device_transfers::*, files::*, history::*, limits::*, progress::*,
-    projects::*, report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*,
+    projects::*, readers::*, report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*,
     uploads::*, users::*,
 };
 

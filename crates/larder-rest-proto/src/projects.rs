@@ -73,18 +73,42 @@ pub struct ProjectSplit {
     pub name: Option<String>,
 }
 
+/// What a move to another project does with the history of the files. With `moved`, their versions
+/// follow them, and the source has nothing left to restore. With `kept`, the versions stay in the
+/// source, whose members can restore the files. With `partial`, only the files that the mover alone
+/// has written take their versions along.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum MovedHistory {
+    /// The history of all files moves.
+    Moved,
+    /// The history of some files moves.
+    Partial,
+    /// No history moves.
+    #[default]
+    Kept,
+}
+
 /// How a move to another project changes who can read the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MoveEffects {
     /// The members of the destination who are not members of the source.
     pub new_readers: Vec<String>,
-    /// The members of the source who are not members of the destination. They can still restore the
-    /// files from the source's history.
+    /// The members of the source who are not members of the destination. They can still restore
+    /// whatever stays in the source's history.
     pub former_readers: Vec<String>,
     /// The number of share links to the files that stop working.
     pub ended_links: u64,
     /// The number of share links in the destination whose visitors will see the files.
     pub exposing_links: u64,
+    /// The number of open invitations to the destination, whose holders can join and see the files.
+    #[serde(default)]
+    #[schema(required)]
+    pub invites: u64,
+    /// What happens to the history of the files.
+    #[serde(default)]
+    #[schema(required)]
+    pub history: MovedHistory,
 }
 
 /// The folder that a project was made from, and that it can become again.

@@ -89,6 +89,11 @@ pub fn share_kind_or_null() -> ObjectBuilder {
     one_of_or_null(&["read", "upload", "both"])
 }
 
+/// The schema of the way in which a share link reaches a file or folder.
+pub fn reach() -> ObjectBuilder {
+    one_of(&["item", "above", "copy", "inside"])
+}
+
 /// The schema of a schedule's frequency.
 pub fn schedule_type() -> ObjectBuilder {
     one_of(&["daily", "weekly", "monthly", "on_change"])

@@ -4,6 +4,7 @@
 //! slow client applies backpressure to these tasks.
 
 use super::feed::{EventFeed, EventReader};
+use super::project_events::{EventType, ProjectEvent};
 use crate::Rest;
 use http::{Response, request};
 use larder_api_common::notifications::{
@@ -14,6 +15,7 @@ use larder_api_common::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
 use larder_http::UserQueue;
 use larder_services::{Caller, ProjectHandle};
+use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -114,6 +116,13 @@ impl AllProjectsStream {
             has_changed = true;
 
             let ProjectHandle { number, role, .. } = project;
+            let records = self.rest.state.api.services().records();
+            let readers = report_readers(
+                records.reader_changes_in(number),
+                project.id.clone(),
+                self.sender.clone(),
+            );
+
             let rest = self.rest.clone();
             let caller = self.caller.clone();
             let open_feed =
@@ -125,8 +134,14 @@ impl AllProjectsStream {
                 self.slot.clone(),
             );
 
-            let follow = follow(listener, feed, self.sender.clone()).in_current_span();
-            let task = self.tasks.spawn(follow);
+            let events = follow(listener, feed, self.sender.clone());
+            let both = async move {
+                tokio::select! {
+                    () = events => {}
+                    () = readers => {}
+                }
+            };
+            let task = self.tasks.spawn(both.in_current_span());
             self.followed.push(FollowedProject { number, role, task });
         }
         Ok(has_changed)
@@ -167,7 +182,7 @@ impl AllProjectsStream {
         let is_still_valid = self.queue.call(revalidate).await;
         let has_changed = match is_still_valid {
             Ok(true) => self.update().await,
-            Ok(false) => return Err(CloseReason::Close(CloseCode::Away)),
+            Ok(false) => return Err(CloseReason::LOGGED_OUT),
             Err(error) => Err(error),
         };
         match has_changed {
@@ -177,6 +192,21 @@ impl AllProjectsStream {
                 tracing::warn!(user = self.caller.user, %error, "event stream failed");
                 Err(CloseReason::Close(CloseCode::Error))
             }
+        }
+    }
+}
+
+/// Sends an event whenever the readers of the project with this ID have changed.
+async fn report_readers(
+    mut changes: watch::Receiver<()>,
+    project: String,
+    sender: mpsc::Sender<String>,
+) {
+    while changes.changed().await.is_ok() {
+        let event = ProjectEvent::new(EventType::ReadersChanged, &project);
+        let message = json!({ "events": [event], "resync": false });
+        if sender.send(message.to_string()).await.is_err() {
+            return;
         }
     }
 }

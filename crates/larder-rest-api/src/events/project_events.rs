@@ -42,6 +42,9 @@ pub(crate) enum EventType {
     MemberLeft,
     /// A member's role changed.
     RoleChanged,
+    /// The members, invitations or share links of the project changed. Only `/api/events` sends
+    /// this event.
+    ReadersChanged,
 }
 
 /// A change in a project. Fields that do not apply are null or absent.
@@ -51,7 +54,7 @@ pub(crate) struct ProjectEvent {
     kind: EventType,
     /// The ID of the project.
     project: String,
-    /// The path of the file or folder. Null for an event about a member.
+    /// The path of the file or folder. Null for an event about a member or about readers.
     pub(super) path: Option<String>,
     /// The path before a rename. Null for other events.
     pub(super) old_path: Option<String>,
@@ -76,6 +79,22 @@ pub(crate) struct ProjectEvent {
 }
 
 impl ProjectEvent {
+    /// Returns an event without details about the project with this ID.
+    pub(super) fn new(kind: EventType, project: &str) -> Self {
+        Self {
+            kind,
+            project: project.to_owned(),
+            path: None,
+            old_path: None,
+            is_folder: None,
+            version: None,
+            entry: None,
+            user: None,
+            role: None,
+            by: None,
+        }
+    }
+
     /// Returns the total length of the event's paths.
     pub(super) fn path_bytes(&self) -> usize {
         self.path
@@ -141,18 +160,7 @@ pub(super) struct ChangeDescriber<'a> {
 
 impl ChangeDescriber<'_> {
     fn event(&self, kind: EventType) -> ProjectEvent {
-        ProjectEvent {
-            kind,
-            project: self.project.to_owned(),
-            path: None,
-            old_path: None,
-            is_folder: None,
-            version: None,
-            entry: None,
-            user: None,
-            role: None,
-            by: None,
-        }
+        ProjectEvent::new(kind, self.project)
     }
 
     fn file_event(&self, kind: EventType, path: &DrivePath, node: &Node) -> Result<ProjectEvent> {

@@ -1,4 +1,4 @@
-//! Tells a user whom a move to another project would affect.
+//! Tells a user whom a move would affect.
 
 use super::{open_named_project, open_project, parse_path};
 use crate::call::ApiCall;
@@ -18,7 +18,7 @@ const MAX_PATHS: usize = 1000;
 pub(crate) struct PlannedMove {
     /// The paths of up to 1,000 files and folders in the project.
     paths: Vec<String>,
-    /// The ID or name of the destination project.
+    /// The ID or name of the destination project, which may be the same project.
     to_project: String,
     /// The path of the folder there that the files would be moved into.
     to_folder: String,

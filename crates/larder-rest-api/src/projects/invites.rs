@@ -120,7 +120,7 @@ fn membership(accepted: &AcceptedInvite) -> Reply {
     Reply::json(StatusCode::CREATED, &membership)
 }
 
-fn describe(invite: &larder_services::InviteRecord) -> Invite {
+pub(super) fn describe(invite: &larder_services::InviteRecord) -> Invite {
     let larder_services::InviteRecord {
         id,
         role,

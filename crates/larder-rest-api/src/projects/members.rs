@@ -75,7 +75,7 @@ pub(crate) fn transfer(call: &ApiCall) -> HandlerResult {
     super::get(call)
 }
 
-fn describe(call: &ApiCall, member: &larder_services::MemberRecord) -> Member {
+pub(super) fn describe(call: &ApiCall, member: &larder_services::MemberRecord) -> Member {
     let user = member.user.clone();
     // A damaged account must not hide the list of members.
     let display_name = call

@@ -1,8 +1,10 @@
 //! Lists, creates, updates, deletes and restores projects. `larder-services` does the work and
-//! enforces permissions. `members`, `invites` and `shares` manage who has access to a project.
+//! enforces permissions. `members`, `invites` and `shares` manage who has access to a project,
+//! and `readers` shows the result.
 
 pub(super) mod invites;
 pub(super) mod members;
+pub(super) mod readers;
 pub(super) mod shares;
 
 use crate::call::ApiCall;

@@ -23,12 +23,12 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     };
 
     // Read only once, because the service deliberately returns fewer links if their paths are long.
-    let shares = call.services.shares();
+    let (shares, readers) = (call.services.shares(), call.services.readers());
     PageRequest::from_call(call, &format!("{path_text:?}"))?
         .single_read()
         .fill(
             |after, limit| match &path {
-                Some(path) => shares.list_reaching(caller, project, path, after, limit),
+                Some(path) => readers.list_links(caller, project, path, after, limit),
                 None => shares.list(caller, project, after, limit),
             },
             Ok,

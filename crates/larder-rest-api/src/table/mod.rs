@@ -20,7 +20,7 @@ use crate::endpoint::Endpoint;
 use crate::files::{self, archives, cross_project, events, folder, move_preview, search, update};
 use crate::parameters::ParameterFormat::{Count, Flag, OneOf, RequiredText, Text, Time};
 use crate::people::{audit, identities, second_factor, sessions, tokens, users};
-use crate::projects::{self, invites, members, shares};
+use crate::projects::{self, invites, members, readers, shares};
 use crate::server;
 use crate::transfers;
 use larder_rest_proto as messages;
@@ -183,14 +183,16 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         PasswordLogin,
         sessions::remove_all,
     )
-    .summary("Revokes all of the caller's browser sessions."),
+    .summary("Revokes all of the caller's browser sessions.")
+    .query(&[tokens::KEEP_LINKS]),
     Endpoint::new(
         "DELETE",
         "/api/auth/sessions/{id}",
         PasswordLogin,
         sessions::remove,
     )
-    .summary("Revokes one of the caller's browser sessions."),
+    .summary("Revokes one of the caller's browser sessions.")
+    .query(&[tokens::KEEP_LINKS]),
     Endpoint::new("GET", "/api/auth/provider", Public, identities::provider)
         .summary("Returns the OpenID provider that users can log in with.")
         .returns::<identities::LoginProvider>(200),
@@ -293,7 +295,8 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         TokenRevocation,
         tokens::remove,
     )
-    .summary("Revokes a device or an app password."),
+    .summary("Revokes a device or an app password.")
+    .query(&[tokens::KEEP_LINKS]),
     SET_PASSWORD,
     AUDIT,
     Endpoint::new("GET", "/api/projects", User, projects::list)
@@ -338,7 +341,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Moves a project's files back into the folder that it was made from, and deletes the project.")
         .returns::<messages::ProjectOrigin>(200).as_job(),
     Endpoint::new("POST", "/api/projects/{project}/move-preview", WRITE, move_preview::preview)
-        .summary("Tells how a move to another project would change who can read the files.")
+        .summary("Tells how a move would change who can read the files.")
         .takes::<move_preview::PlannedMove>()
         .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
         .returns::<messages::MoveEffects>(200),
@@ -403,7 +406,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         MANAGE,
         members::update,
     )
-    .summary("Changes a member's role. At least one owner must remain.")
+    .summary("Changes a member's role. A demotion revokes the invitations with a higher role than the new one. At least one owner must remain.")
     .takes::<messages::NewMember>()
     .returns::<messages::Member>(200),
     Endpoint::new(
@@ -413,8 +416,8 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         members::remove,
     )
     .summary(
-        "Removes a member. Members need their password to leave. At least one owner must \
-             remain.",
+        "Removes a member, and revokes all open invitations. Members need their password to leave. \
+             At least one owner must remain.",
     )
     .query(&[("user", RequiredText, "The name of the member.")]),
     Endpoint::new(
@@ -423,7 +426,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         MANAGE,
         members::update,
     )
-    .summary("Changes a member's role. At least one owner must remain.")
+    .summary("Changes a member's role. A demotion revokes the invitations with a higher role than the new one. At least one owner must remain.")
     .takes::<messages::MemberChange>()
     .returns::<messages::Member>(200),
     Endpoint::new(
@@ -433,8 +436,8 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         members::remove,
     )
     .summary(
-        "Removes a member. Members need their password to leave. At least one owner must \
-             remain.",
+        "Removes a member, and revokes all open invitations. Members need their password to leave. \
+             At least one owner must remain.",
     ),
     Endpoint::new(
         "GET",
@@ -455,7 +458,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         READ,
         folder::find,
     )
-    .summary("Looks up several files and folders by path.")
+    .summary("Looks up several files and folders by path or ID.")
     .takes::<folder::PathsToFind>()
     .body_limit(folder::LOOKUP_BODY_BYTES, folder::LOOKUP_MEMORY_BYTES)
     .returns::<folder::EntriesFound>(200),
@@ -604,7 +607,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new(
         "GET",
         "/api/projects/{project}/invites",
-        MANAGE,
+        DESCRIBE,
         invites::list,
     )
     .summary("Lists the invitations to a project that can still be accepted.")
@@ -625,12 +628,17 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         invites::remove,
     )
     .summary("Revokes an invitation. Users who have already joined with it remain members."),
+    Endpoint::new("GET", "/api/projects/{project}/readers", READ, readers::get)
+        .summary("Tells who can read a file or folder: members, open invitations and share links.")
+        .query(&[("path", Text, "The file or folder. Defaults to the whole project.")])
+        .returns::<messages::Readers>(200)
+        .large_response(),
     Endpoint::new("GET", "/api/projects/{project}/shares", READ, shares::list)
         .summary("Lists the share links that the members of a project have created.")
         .query(&[(
             "path",
             Text,
-            "Only the working links that reach this path, including links to folders above it.",
+            "Only the working links that reach this path, including links to folders above it and to shared copies.",
         )])
         .lists::<messages::Share>(),
     Endpoint::new("POST", "/api/projects/{project}/shares", SHARE, shares::add)

@@ -13,6 +13,7 @@ mod idempotency;
 mod invites;
 mod locks;
 mod photos;
+mod readers;
 mod schedules;
 mod search;
 mod sessions;

@@ -1,54 +1,52 @@
-//! Works out whom a move between projects affects, so that the mover can be told in advance.
+//! Works out whom a move affects, so that the mover can be told in advance.
 
 use super::Moves;
+use super::history::describe;
 use crate::access::{ProjectAction, ProjectHandle};
 use crate::callers::Caller;
 use crate::records::{BY_KEY, MemberRecord, ShareLink, project_range};
-use larder_core::{NodeId, ProjectNumber, Result, stop};
-use larder_drive::is_in_tree;
-use larder_rest_proto::MoveEffects;
-use larder_store::catalog::ancestors;
+use larder_core::{NodeId, ProjectNumber, Result};
+use larder_drive::HistoryCounts;
+use larder_rest_proto::{MoveEffects, MovedHistory, Reach};
 use std::collections::{BTreeSet, HashSet};
 
 impl Moves {
-    /// Returns what changes if the caller moves `nodes` into the `folder` of another project.
+    /// Returns what changes if the caller moves `nodes` into `folder`, which is usually in another
+    /// project.
     pub fn effects(
         &self,
         caller: &Caller,
         (from, nodes): (&ProjectHandle, &HashSet<NodeId>),
         (to, folder): (&ProjectHandle, NodeId),
     ) -> Result<MoveEffects> {
-        let catalog = from.drive.catalog();
+        let moved: Vec<NodeId> = nodes.iter().copied().collect();
+        let before = self.readers.of(from.number, &moved)?;
+        let after = self.readers.of(to.number, &[folder])?;
+
         let is_whole_project = nodes.contains(&NodeId::ROOT);
         let mut ended_links = 0;
-        for link in self.shares.active_in(from.number)? {
-            stop::check()?;
-            let target = link.current_node(catalog)?;
-            let is_moved = is_in_tree(catalog, target)?
-                && (nodes.contains(&target)
-                    || ancestors(catalog, target)?
-                        .iter()
-                        .any(|folder| nodes.contains(folder)));
-            if is_moved && !self.link_follows(&link, &caller.user, to.number, is_whole_project)? {
+        for found in &before.links {
+            let leaves_project =
+                from.number != to.number && matches!(found.reach, Reach::Item | Reach::Inside);
+            if leaves_project
+                && !self.link_follows(&found.link, &caller.user, to.number, is_whole_project)?
+            {
                 ended_links += 1;
             }
         }
 
-        let catalog = to.drive.catalog();
-        let mut folders = ancestors(catalog, folder)?;
-        folders.push(folder);
-        let mut exposing_links = 0;
-        for link in self.shares.active_in(to.number)? {
-            if link.kind.allows_read() && folders.contains(&link.current_node(catalog)?) {
-                exposing_links += 1;
-            }
-        }
-
+        let history = if from.number == to.number || after.exceeds(&before) {
+            MovedHistory::Kept
+        } else {
+            describe(HistoryCounts::predict(&from.drive, &moved, &caller.user)?)
+        };
         Ok(MoveEffects {
-            new_readers: self.members_only_in(to.number, from.number)?,
-            former_readers: self.members_only_in(from.number, to.number)?,
+            history,
+            new_readers: after.members_beyond(&before),
+            former_readers: before.members_beyond(&after),
             ended_links,
-            exposing_links,
+            exposing_links: after.links_beyond(&before) as u64,
+            invites: after.invites_beyond(&before) as u64,
         })
     }
 

@@ -71,7 +71,7 @@ impl Records {
 
     /// Returns true if `op` rewrites a record only to conflict with concurrent commits, as joining
     /// a project does with the account.
-    fn is_unchanged(&self, preconditions: &[Expect], op: &Op) -> Result<bool> {
+    pub(super) fn is_unchanged(&self, preconditions: &[Expect], op: &Op) -> Result<bool> {
         let Op::Put(new) = op else {
             return Ok(false);
         };

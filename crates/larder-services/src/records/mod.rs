@@ -21,9 +21,11 @@ mod invite;
 mod lookups;
 mod passkey;
 mod project;
+mod reader_signals;
 mod schedule;
 mod session;
 mod share;
+mod shared_copy;
 mod time;
 mod token;
 mod transfer;
@@ -46,6 +48,7 @@ pub(crate) use schedule::truncate_outcome;
 pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
 pub use session::BrowserSession;
 pub use share::{LinkVisits, ShareLink};
+pub(crate) use shared_copy::{Original, SharedCopy};
 pub(crate) use token::UnstoredUse;
 pub use token::{LastUse, Token, looks_like_token};
 pub use transfer::{LoggedTransferEvent, Transfer};
@@ -162,6 +165,8 @@ pub struct Records {
     projects_version: Arc<AtomicU64>,
     /// See [`Records::access_changes_in`].
     project_signals: Arc<Mutex<HashMap<ProjectNumber, watch::Sender<()>>>>,
+    /// See [`Records::reader_changes_in`].
+    reader_signals: Arc<Mutex<HashMap<ProjectNumber, watch::Sender<()>>>>,
     changed_transfers_log: Arc<ChangedTransfers>,
     /// The uses that are newer than the stored [`LastUse`] records, by the key of the token or
     /// session.
@@ -208,6 +213,7 @@ impl Records {
             link_notifications: watch::Sender::default(),
             projects_version: Arc::default(),
             project_signals: Arc::default(),
+            reader_signals: Arc::default(),
             changed_transfers_log: Arc::default(),
             unstored_uses: Arc::default(),
         }
@@ -391,6 +397,7 @@ impl Records {
         // A new link changes nobody's existing access.
         let affects_access = ops.iter().any(changes::affects_access)
             || !affected.as_ref().is_ok_and(Affected::is_empty);
+        let changing_readers = self.projects_with_changing_readers(&preconditions, &ops);
         let transfers = changed_transfers::transfer_changes(&ops);
 
         let outcome = self.catalog.commit(Commit {
@@ -409,6 +416,9 @@ impl Records {
                 self.projects_version.fetch_add(1, Ordering::Release);
             }
             self.access_version.fetch_add(1, Ordering::Release);
+        }
+        self.signal_readers(&changing_readers);
+        if affects_access {
             self.access_notifications.send_replace(());
             self.signal_projects(affected);
         }
@@ -539,10 +549,14 @@ fn sortable_time(at: Timestamp) -> [u8; 8] {
     (at.0 as u64 ^ (1 << 63)).to_be_bytes()
 }
 
-fn decode_record<T: Stored>(record: VersionedRecord) -> Result<Versioned<T>> {
-    let value: T = serde_json::from_slice(&record.value).map_err(|error| {
+fn decode_value<T: Stored>(value: &[u8]) -> Result<T> {
+    serde_json::from_slice(value).map_err(|error| {
         Error::corrupt(format!("damaged record in {:?}", T::TABLE)).with_source(error)
-    })?;
+    })
+}
+
+fn decode_record<T: Stored>(record: VersionedRecord) -> Result<Versioned<T>> {
+    let value: T = decode_value(&record.value)?;
     let value = value.with_key(record.key);
     let value = match record.manifest_root {
         Some(root) => value.with_manifest_root(root),

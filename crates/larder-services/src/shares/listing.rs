@@ -1,15 +1,16 @@
-//! Lists share links, by project, by the path that they reach, or by creator across all projects.
+//! Lists share links, by project, or by creator across all projects.
 
 use super::{ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
-use larder_core::{DrivePath, NodeId, ProjectNumber, Result, Role, existing, stop};
-use larder_drive::{desktop_trash, is_in_tree};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{DrivePath, NodeId, ProjectNumber, Result, Role, existing};
+use larder_drive::{desktop_trash, is_purged};
 use larder_rest_proto::{Share, time};
 use larder_store::Catalog;
 use larder_store::catalog::{RecordCursor, RecordRange};
-use std::collections::HashSet;
+use larder_store::kv_catalog::documents;
 
 /// A page of share links is cut short once its paths exceed this many bytes in total. A single path
 /// can be 512 KiB.
@@ -34,51 +35,6 @@ impl ShareLinks {
         self.list_range(caller, &project_range(handle.number), after, limit)
     }
 
-    /// Returns a page of the working links of all members that reach `path`, sorted by ID. These
-    /// are the links to the file or folder itself, and the links that show a folder above it.
-    ///
-    /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project or path; store errors.
-    pub fn list_reaching(
-        &self,
-        caller: &Caller,
-        project: &str,
-        path: &DrivePath,
-        after: Option<&RecordCursor>,
-        limit: usize,
-    ) -> Result<RecordPage<Share>> {
-        let handle = self
-            .access
-            .open_project(caller, project, ProjectAction::Read)?;
-        let catalog = handle.drive.catalog();
-        let node = handle.drive.resolve(path)?.id;
-        let folders = folders_above(catalog, node)?;
-
-        let all: Vec<Versioned<ShareLink>> = self
-            .records
-            .all(Some(ShareLink::BY_CREATOR), &project_range(handle.number))?;
-        let mut links = Vec::new();
-        for Versioned { record: link, .. } in all {
-            let target = link.current_node(catalog)?;
-            let reaches = target == node || (link.kind.allows_read() && folders.contains(&target));
-            let is_after_cursor = after.is_none_or(|after| link.id.as_bytes() > &after.0[..]);
-            if reaches && is_after_cursor && self.is_active(&link)? && is_in_tree(catalog, target)?
-            {
-                links.push(link);
-            }
-        }
-
-        let count = links.len();
-        links.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-        links.truncate(limit);
-        let items = self.with_paths(caller, links)?;
-        let next = match items.last() {
-            Some(last) if items.len() < count => Some(RecordCursor(last.id.clone().into_bytes())),
-            _ => None,
-        };
-        Ok(RecordPage { items, next })
-    }
-
     /// Returns the links of a project that are neither expired nor used up.
     pub(crate) fn active_in(&self, project: ProjectNumber) -> Result<Vec<ShareLink>> {
         let all: Vec<Versioned<ShareLink>> = self
@@ -91,6 +47,16 @@ impl ShareLinks {
             }
         }
         Ok(links)
+    }
+
+    /// Returns the working links that show copies of the files in `project`, each with the nodes of
+    /// those originals. The links may belong to other projects.
+    pub(crate) fn copies_of(
+        &self,
+        project: ProjectNumber,
+    ) -> Result<Vec<(ShareLink, Vec<NodeId>)>> {
+        self.copies
+            .links_to_copies(project, |project| self.active_in(project))
     }
 
     /// Returns true if a new visitor can use the link, provided that its target exists.
@@ -151,6 +117,7 @@ impl ShareLinks {
                 self.records.all(Some(ShareLink::BY_CREATOR), &own)?;
             count += links
                 .iter()
+                .filter(|link| !link.record.is_ended)
                 .filter(|link| link.record.expires.is_none_or(|at| at > now))
                 .count();
         }
@@ -198,7 +165,8 @@ impl ShareLinks {
         let mut bytes = 0;
         for link in links {
             let share = self.describe(caller, link)?;
-            bytes += share.path.as_ref().map_or(0, String::len);
+            let path = share.path.as_ref().or(share.former_path.as_ref());
+            bytes += path.map_or(0, String::len);
             shares.push(share);
             if bytes > MAX_PATH_BYTES_PER_PAGE {
                 break;
@@ -213,8 +181,16 @@ impl ShareLinks {
         let id = link.current_node(drive.catalog())?;
         let path = existing(desktop_trash::hide_in(&drive).path_of(id))?;
         let node = existing(drive.node(id))?;
+        let former_path = if path.is_none() && link.creator == caller.user {
+            last_path(drive.catalog(), &link)?
+        } else {
+            None
+        };
 
-        let inactive = path.is_none() || !self.is_active(&link)?;
+        let shown = self.copies.without_withdrawn(&link, &drive)?;
+        let inactive =
+            path.is_none() || existing(shown.path_of(id))?.is_none() || !self.is_active(&link)?;
+        let withdrawn = self.copies.count_withdrawn(&link, id)?;
 
         // A token that cannot create links must not learn a secret, which would outlive the token.
         let may_see_secret = link.creator == caller.user
@@ -239,6 +215,7 @@ impl ShareLinks {
             id: link.id,
             project: self.records.project(link.project)?.record.id,
             path: path.as_ref().map(DrivePath::to_text),
+            former_path: former_path.as_ref().map(DrivePath::to_text),
             is_folder: node.is_some_and(|node| node.is_folder()),
             kind: link.kind,
             by: link.creator,
@@ -250,24 +227,33 @@ impl ShareLinks {
             upload_bytes,
             link: secret.map(|secret| format!("{}/s/{secret}", self.public_url)),
             inactive,
+            withdrawn,
             opened: visits.as_ref().map_or(0, |visits| visits.record.count),
             last_opened_at: visits.map(|visits| time::rfc3339(visits.record.last_visit_at)),
         })
     }
 }
 
-/// Returns all folders that contain a node at any depth, through any of its hard links.
-fn folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
-    let mut folders = HashSet::new();
-    let mut pending = vec![node];
-    while let Some(id) = pending.pop() {
-        stop::check()?;
-        for (parent, _) in catalog.names(id)? {
-            let is_new = folders.insert(parent);
-            if is_new {
-                pending.push(parent);
-            }
-        }
+/// Returns the last path of a link's target, even if the target is deleted, or only still exists as
+/// the path to other items. Returns `None` once the target has been purged.
+fn last_path(catalog: &dyn Catalog, link: &ShareLink) -> Result<Option<DrivePath>> {
+    let mut id = documents::current_node(catalog, link.node)?;
+    match existing(catalog.node(id))? {
+        Some(target) if !is_purged(catalog, &target)? => {}
+        _ => return Ok(None),
     }
-    Ok(folders)
+
+    let mut names = Vec::new();
+    while id != NodeId::ROOT && names.len() < MAX_PATH_DEPTH {
+        let node = existing(catalog.node(id))?;
+        let Some((parent, name)) = node.and_then(|node| Some((node.parent, node.name?))) else {
+            return Ok(None);
+        };
+        names.push(name);
+        id = parent;
+    }
+    let names = names.into_iter().rev();
+    Ok(Some(
+        names.fold(DrivePath::default(), |path, name| path.join(name)),
+    ))
 }

@@ -164,9 +164,10 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/project_events", READ_FILES),
     ("GET /api/projects/{project}/ws", READ_FILES),
     ("GET /api/events", READ),
-    ("GET /api/projects/{project}/invites", MANAGE),
+    ("GET /api/projects/{project}/invites", DESCRIBE),
     ("POST /api/projects/{project}/invites", RECENT_OWNER),
     ("DELETE /api/projects/{project}/invites/{id}", MANAGE),
+    ("GET /api/projects/{project}/readers", READ_FILES),
     ("GET /api/projects/{project}/shares", READ_FILES),
     ("POST /api/projects/{project}/shares", SHARE),
     (

@@ -1,0 +1,334 @@
+//! Answers "who can read this?" with the members, open invitations and share links that reach a
+//! file or folder.
+//!
+//! Everything that shows an audience, warns of a change to one, or compares two of them asks
+//! [`Readers::of`], so that they all agree.
+
+use crate::SharedDeps;
+use crate::access::{Access, ProjectAction, ProjectHandle};
+use crate::callers::Caller;
+use crate::drives::Drives;
+use crate::records::{
+    BY_KEY, InviteRecord, MemberRecord, RecordPage, Records, ShareLink, project_range,
+};
+use crate::shares::ShareLinks;
+use larder_core::{DrivePath, NodeId, ProjectNumber, Result, existing, stop};
+use larder_drive::{desktop_trash, is_in_tree};
+use larder_rest_proto::{Reach, ReachingShare, Share};
+use larder_store::Catalog;
+use larder_store::catalog::RecordCursor;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// A list of links is cut short once its paths exceed this many bytes in total, and so are its lists
+/// of originals. A single path can be 512 KiB.
+const MAX_PATH_BYTES: usize = 256 << 10;
+
+/// Who can read some files or folders of one project.
+#[derive(Debug)]
+pub struct NodeReaders {
+    /// The members of the project, sorted by name.
+    pub members: Vec<MemberRecord>,
+    /// The invitations to the project that are neither expired nor used up, oldest first.
+    pub invites: Vec<InviteRecord>,
+    /// The working links that reach any of the nodes, sorted by reach and then by ID.
+    pub links: Vec<ReachingLink>,
+}
+
+/// A working share link, and how it reaches the nodes that were asked about.
+#[derive(Debug)]
+pub struct ReachingLink {
+    /// The link. With [`Reach::Copy`], it may belong to another project.
+    pub link: ShareLink,
+    /// How the link reaches the nodes.
+    pub reach: Reach,
+    /// The link's target. `None` with [`Reach::Copy`].
+    target: Option<NodeId>,
+    /// The originals whose copies the link shows, as far as they are among or inside the nodes.
+    originals: Vec<NodeId>,
+    /// True if visitors can read each of the nodes, with everything in it.
+    shows_all: bool,
+}
+
+impl NodeReaders {
+    /// Returns true if nobody but the members can read any part of the nodes, or join to read it.
+    pub fn is_members_only(&self) -> bool {
+        let is_public = self.links.iter().any(|found| found.link.kind.allows_read());
+        !is_public && self.invites.is_empty()
+    }
+
+    /// Returns the links whose visitors can read each of the nodes, and whatever is put into them.
+    pub fn showing_links(&self) -> impl Iterator<Item = &ShareLink> {
+        let showing = self.links.iter().filter(|found| found.shows_all);
+        showing.map(|found| &found.link)
+    }
+
+    /// Returns the members that `other` lacks, sorted by name.
+    pub fn members_beyond(&self, other: &Self) -> Vec<String> {
+        let known: HashSet<_> = other.members.iter().map(|member| &member.user).collect();
+        let users = self.members.iter().map(|member| &member.user);
+        users
+            .filter(|user| !known.contains(user))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the number of invitations that `other` lacks.
+    pub fn invites_beyond(&self, other: &Self) -> usize {
+        let known: HashSet<_> = other.invites.iter().map(|invite| &invite.id).collect();
+        let ids = self.invites.iter().map(|invite| &invite.id);
+        ids.filter(|id| !known.contains(id)).count()
+    }
+
+    /// Returns the number of [showing links](Self::showing_links) that `other` lacks.
+    pub fn links_beyond(&self, other: &Self) -> usize {
+        let known: HashSet<_> = other.showing_links().map(|link| &link.id).collect();
+        let ids = self.showing_links().map(|link| &link.id);
+        ids.filter(|id| !known.contains(id)).count()
+    }
+
+    /// Returns true if content that came here from `other` would gain a reader.
+    pub fn exceeds(&self, other: &Self) -> bool {
+        self.links_beyond(other) > 0
+            || self.invites_beyond(other) > 0
+            || !self.members_beyond(other).is_empty()
+    }
+}
+
+/// Finds out who can read files and folders.
+pub struct Readers {
+    records: Records,
+    drives: Arc<Drives>,
+    access: Arc<Access>,
+    shares: Arc<ShareLinks>,
+}
+
+impl Readers {
+    pub(crate) fn new(deps: &SharedDeps, shares: &Arc<ShareLinks>) -> Arc<Self> {
+        Arc::new(Self {
+            records: deps.records.clone(),
+            drives: deps.drives.clone(),
+            access: deps.access.clone(),
+            shares: shares.clone(),
+        })
+    }
+
+    /// Returns who can read `nodes` of a project, or a part of them. Checks no permissions. The
+    /// cost depends on the number of members and links, not on the size of a folder.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; store errors.
+    pub fn of(&self, project: ProjectNumber, nodes: &[NodeId]) -> Result<NodeReaders> {
+        let members = self
+            .records
+            .all::<MemberRecord>(BY_KEY, &project_range(project))?;
+
+        let now = self.records.latest_now();
+        let mut invites = self.records.invites_to(project)?;
+        invites.retain(|invite| !invite.is_spent(now));
+        invites.sort_by_key(|invite| invite.created_at);
+
+        Ok(NodeReaders {
+            members: members.into_iter().map(|stored| stored.record).collect(),
+            invites,
+            links: self.links_reaching(project, nodes)?,
+        })
+    }
+
+    /// Returns those of `nodes` that have more readers than the folder they are in, because a link
+    /// to the node itself shows them. Checks no permissions.
+    ///
+    /// # Errors
+    /// Same as [`Readers::of`].
+    pub fn linked(&self, project: ProjectNumber, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
+        let mut links = self.links_reaching(project, nodes)?;
+        links.retain(|found| found.reach == Reach::Item && found.link.kind.allows_read());
+        Ok(links.iter().filter_map(|found| found.target).collect())
+    }
+
+    fn links_reaching(
+        &self,
+        project: ProjectNumber,
+        nodes: &[NodeId],
+    ) -> Result<Vec<ReachingLink>> {
+        let drive = self.drives.open(project)?;
+        let catalog = drive.catalog();
+        let without_trash = desktop_trash::hide_in(&drive);
+        let nodes: HashSet<NodeId> = nodes.iter().copied().collect();
+
+        // How many of the nodes a link to each of these targets would show.
+        let mut shown_counts: HashMap<NodeId, usize> = HashMap::new();
+        for node in &nodes {
+            for target in with_folders_above(catalog, *node)? {
+                *shown_counts.entry(target).or_default() += 1;
+            }
+        }
+        let is_within_nodes = |id: NodeId| -> Result<bool> {
+            Ok(!with_folders_above(catalog, id)?.is_disjoint(&nodes))
+        };
+
+        let mut links = Vec::new();
+        for link in self.shares.active_in(project)? {
+            let target = link.current_node(catalog)?;
+            if !is_in_tree(catalog, target)? {
+                continue;
+            }
+
+            let shown_count = match shown_counts.get(&target) {
+                Some(count) if link.kind.allows_read() => *count,
+                _ => 0,
+            };
+            let reach = if nodes.contains(&target) {
+                Reach::Item
+            } else if is_within_nodes(target)? {
+                Reach::Inside
+            } else if shown_count > 0 {
+                Reach::Above
+            } else {
+                continue;
+            };
+
+            // A link does not work while its target is in a desktop's trash.
+            if existing(without_trash.path_of(target))?.is_some() {
+                links.push(ReachingLink {
+                    link,
+                    reach,
+                    target: Some(target),
+                    originals: Vec::new(),
+                    shows_all: shown_count == nodes.len(),
+                });
+            }
+        }
+
+        for (link, all_originals) in self.shares.copies_of(project)? {
+            let mut originals = Vec::new();
+            for original in all_originals {
+                if is_within_nodes(original)? {
+                    originals.push(original);
+                }
+            }
+            if originals.is_empty() {
+                continue;
+            }
+
+            // The copies may be inside the nodes too.
+            match links.iter_mut().find(|found| found.link.id == link.id) {
+                Some(found) => found.originals = originals,
+                None => links.push(ReachingLink {
+                    link,
+                    reach: Reach::Copy,
+                    target: None,
+                    originals,
+                    shows_all: false,
+                }),
+            }
+        }
+
+        links.sort_unstable_by(|a, b| (a.reach, &a.link.id).cmp(&(b.reach, &b.link.id)));
+        Ok(links)
+    }
+
+    /// Describes links that reach a node of `project` to one of its members. Stops early once their
+    /// paths are very long in total.
+    ///
+    /// # Errors
+    /// Store errors.
+    pub fn describe_links(
+        &self,
+        caller: &Caller,
+        project: &ProjectHandle,
+        links: Vec<ReachingLink>,
+    ) -> Result<Vec<ReachingShare>> {
+        let mut described = Vec::new();
+        let mut path_bytes = 0;
+        let mut original_bytes = 0;
+        for found in links {
+            let mut originals = Vec::new();
+            for original in found.originals {
+                if let Some(path) = existing(project.drive.path_of(original))? {
+                    let path = path.to_text();
+                    original_bytes += path.len();
+                    originals.push(path);
+                }
+                if original_bytes > MAX_PATH_BYTES {
+                    break;
+                }
+            }
+
+            let is_visible =
+                self.access
+                    .permits(caller, found.link.project, ProjectAction::Read)?;
+            let mut share = self.shares.describe(caller, found.link)?;
+            if !is_visible {
+                // The copies are in someone else's project, whose names are private.
+                share.project.clone_from(&project.id);
+                share.path = originals.first().cloned();
+                share.is_folder = false;
+            }
+
+            path_bytes += share.path.as_ref().map_or(0, String::len);
+            described.push(ReachingShare {
+                share,
+                reach: found.reach,
+                originals,
+            });
+            if path_bytes > MAX_PATH_BYTES {
+                break;
+            }
+        }
+        Ok(described)
+    }
+
+    /// Returns a page of the links that reach `path`, sorted by ID, without the links to items
+    /// inside it. A page with long paths may be shorter than `limit`.
+    ///
+    /// # Errors
+    /// Errors from [`crate::authorize`]; `NotFound` for an unknown project or path; store errors.
+    pub fn list_links(
+        &self,
+        caller: &Caller,
+        project: &str,
+        path: &DrivePath,
+        after: Option<&RecordCursor>,
+        limit: usize,
+    ) -> Result<RecordPage<Share>> {
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Read)?;
+        let node = handle.drive.resolve(path)?.id;
+
+        let mut links = self.links_reaching(handle.number, &[node])?;
+        links.retain(|found| {
+            let is_inside = matches!(found.reach, Reach::Inside | Reach::Copy)
+                && !found.originals.contains(&node);
+            !is_inside && after.is_none_or(|after| found.link.id.as_bytes() > &after.0[..])
+        });
+        let count = links.len();
+        links.sort_unstable_by(|a, b| a.link.id.cmp(&b.link.id));
+        links.truncate(limit);
+
+        let described = self.describe_links(caller, &handle, links)?;
+        let items: Vec<Share> = described.into_iter().map(|found| found.share).collect();
+        let next = match items.last() {
+            Some(last) if items.len() < count => Some(RecordCursor(last.id.clone().into_bytes())),
+            _ => None,
+        };
+        Ok(RecordPage { items, next })
+    }
+}
+
+/// Returns a node and all folders that contain it at any depth, through any of its hard links.
+fn with_folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
+    let mut found = HashSet::from([node]);
+    let mut pending = vec![node];
+    while let Some(id) = pending.pop() {
+        stop::check()?;
+        for (parent, _) in catalog.names(id)? {
+            let is_new = found.insert(parent);
+            if is_new {
+                pending.push(parent);
+            }
+        }
+    }
+    Ok(found)
+}
