@@ -196,7 +196,7 @@ impl Members {
         let value = self.upsert(&mut changes, &mut project, &account, role, added_by(caller))?;
         if existing.is_some_and(|existing| !role.includes(existing.record.role)) {
             self.records
-                .end_used_invites(&mut changes, project.number, Some(role))?;
+                .withdraw_invites_above(&mut changes, project.number, Some(role))?;
         }
         changes.put(&project, Precondition::Version(version));
         changes.audit(member_event(&project, caller, "member-set", &user));
@@ -209,7 +209,7 @@ impl Members {
 
     /// Removes a member from an active or deleted project, along with their locks, share links,
     /// uploads and tokens restricted to this project. Does nothing if the user is not a member.
-    /// Invitations that somebody has already used end too.
+    /// All open invitations to the project end too, because the user may hold one.
     ///
     /// Members may remove themselves, but not with a token, because they cannot rejoin on their own
     /// afterward.
@@ -247,7 +247,7 @@ impl Members {
             let mut changes = RecordChanges::default();
             remove_member(&mut changes, &mut project, &existing)?;
             self.records
-                .end_used_invites(&mut changes, found.number, None)?;
+                .withdraw_invites_above(&mut changes, found.number, None)?;
 
             // Remove the share links before committing the member's removal. In the opposite order,
             // a crash between the two steps would leave links that a later user with the same name
@@ -516,14 +516,14 @@ impl Members {
         outcome
     }
 
-    /// Ends the used invitations to all projects of a disabled user, who could sign up with them.
-    pub(crate) fn end_used_invites(&self, user: &str) -> Result<()> {
+    /// Withdraws the invitations to all projects of a disabled user, who could sign up with them.
+    pub(crate) fn withdraw_invites(&self, user: &str) -> Result<()> {
         for member in self.records.memberships(user)? {
             retry(|| {
                 let project = self.records.project(member.record.project)?;
                 let mut changes = RecordChanges::default();
                 self.records
-                    .end_used_invites(&mut changes, project.record.number, None)?;
+                    .withdraw_invites_above(&mut changes, project.record.number, None)?;
                 changes.put(&project.record, Precondition::Version(project.version));
                 self.records.commit(changes)
             })?;

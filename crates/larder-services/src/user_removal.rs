@@ -359,7 +359,7 @@ impl Services {
             changes.require_unchanged(&account);
             remove_member(&mut changes, &mut project, &membership)?;
             self.records
-                .end_used_invites(&mut changes, project.number, None)?;
+                .withdraw_invites_above(&mut changes, project.number, None)?;
             changes.put(&project, Precondition::Version(version));
             self.records.commit(changes)?;
             Ok(true)

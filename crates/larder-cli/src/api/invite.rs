@@ -146,7 +146,7 @@ fn format_created(
     fields.to_string()
 }
 
-fn format_invites(invites: &[Invite]) -> String {
+pub(super) fn format_invites(invites: &[Invite]) -> String {
     if invites.is_empty() {
         return "No invitations. Add one with `larder project invite add`.\n".to_owned();
     }

@@ -1,13 +1,14 @@
 //! `larder project member`: manages the members of a project and their roles.
 
 use super::RoleArg;
-use super::api_server::ApiServer;
+use super::api_server::{ApiObject, ApiServer};
+use super::invite::format_invites;
 use crate::context::CliContext;
-use crate::output::Table;
+use crate::output::{self, Table, count};
 use clap::Subcommand;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result, Role};
-use larder_rest_proto::{Member, MemberChange, NewMember};
+use larder_rest_proto::{Invite, Member, MemberChange, NewMember};
 use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -32,12 +33,14 @@ pub enum MemberCommand {
         )]
         role: RoleArg,
     },
-    /// List the members of a project
+    /// List the members of a project, and its open invitations
     List {
         /// Project name or ID
         project: String,
     },
     /// Change the role of a member
+    ///
+    /// Lowering a role also withdraws the open invitations that grant a higher one.
     Change {
         /// Project name or ID
         project: String,
@@ -53,6 +56,8 @@ pub enum MemberCommand {
         role: RoleArg,
     },
     /// Remove a member from a project
+    ///
+    /// This also withdraws all open invitations, because the member may hold one.
     Remove {
         /// Project name or ID
         project: String,
@@ -66,6 +71,11 @@ impl MemberCommand {
     pub fn run(self, context: &CliContext, server: &ApiServer) -> Result<ExitCode> {
         let members_path = |project: &str| -> Result<String> {
             Ok(format!("{}/members", server.project_api_path(project)?))
+        };
+        let invites = |project: &str| -> Result<Vec<Invite>> {
+            let path = format!("{}/invites", server.project_api_path(project)?);
+            let listed: Vec<ApiObject<Invite>> = server.list(&path)?;
+            Ok(listed.into_iter().map(|invite| invite.entry).collect())
         };
 
         match self {
@@ -84,6 +94,16 @@ impl MemberCommand {
             MemberCommand::List { project } => {
                 let members = server.list(&members_path(&project)?)?;
                 context.show_entries(&Value::Array(members), format_members)?;
+
+                if !context.options.json {
+                    let invites = invites(&project)?;
+                    if !invites.is_empty() {
+                        output::print(&format!(
+                            "\nOpen invitations:\n{}",
+                            format_invites(&invites)
+                        ));
+                    }
+                }
             }
             MemberCommand::Change {
                 project,
@@ -92,9 +112,12 @@ impl MemberCommand {
             } => {
                 let path = format!("{}/{}", members_path(&project)?, encoded(&user));
                 let role = Role::from(role);
+                let invites_before = invites(&project)?.len();
                 let changed = server.request("PATCH", &path, Some(json!(MemberChange { role })))?;
+
+                let note = withdrawal_note(invites_before.saturating_sub(invites(&project)?.len()));
                 context.show(&changed, |_: Value| {
-                    format!("{user} is now {} of {project}\n", role.name())
+                    format!("{user} is now {} of {project}{note}\n", role.name())
                 })?;
             }
             MemberCommand::Remove { project, user } => {
@@ -112,15 +135,27 @@ impl MemberCommand {
                 }
 
                 let path = format!("{members_path}/{}", encoded(&user));
+                let note = withdrawal_note(invites(&project)?.len());
                 server.request("DELETE", &path, None)?;
                 context.print(
-                    &format!("Removed {user} from {project}"),
+                    &format!("Removed {user} from {project}{note}"),
                     &json!({ "user": user }),
                 );
             }
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Returns a further line that reports the withdrawn invitations, or nothing if there were none.
+fn withdrawal_note(withdrawn: usize) -> String {
+    if withdrawn == 0 {
+        return String::new();
+    }
+    format!(
+        "\nWithdrew {}; anyone who has yet to join needs a new one",
+        count(withdrawn as u64, "open invitation")
+    )
 }
 
 fn format_members(members: &[Member]) -> String {

@@ -273,7 +273,6 @@ impl Invites {
         changes.put(
             &InviteRecord {
                 uses_left: invite.uses_left - 1,
-                is_used: true,
                 ..invite.clone()
             },
             Precondition::Version(*version),

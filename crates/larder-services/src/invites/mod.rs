@@ -137,7 +137,6 @@ impl Invites {
             created_at: self.clock.now(),
             expires,
             uses_left: uses,
-            is_used: false,
             unknown_fields: UnknownFields::new(),
         };
 
@@ -184,7 +183,8 @@ impl Invites {
         Ok(())
     }
 
-    /// Returns a page of a project's usable invitations, in no particular order.
+    /// Returns a page of a project's usable invitations, in no particular order. Everyone who may
+    /// list the members may list these too.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
@@ -196,7 +196,7 @@ impl Invites {
         limit: usize,
     ) -> Result<RecordPage<InviteRecord>> {
         let found = self.access.resolve(caller, project)?;
-        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        authorize(caller, found.number, found.role, ProjectAction::Describe)?;
         let range = project_range(found.number);
         let mut page: RecordPage<InviteRecord> =
             self.records

@@ -34,9 +34,6 @@ pub struct InviteRecord {
     pub expires: Timestamp,
     /// How many users can still join with it.
     pub uses_left: u32,
-    /// True if somebody has joined with it, and therefore knows its secret.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_used: bool,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -90,27 +87,32 @@ impl Stored for InviteRecord {
 }
 
 impl Records {
-    /// Removes the invitations with which a member could get back what they are losing. `new_role`
-    /// is `None` if they lose all access. The same commit must write the project record, so that it
-    /// conflicts with a concurrent use.
+    /// Returns all invitations to a project, including spent ones.
+    pub(crate) fn invites_to(&self, project: ProjectNumber) -> Result<Vec<InviteRecord>> {
+        let invites: Vec<Versioned<InviteRecord>> =
+            self.all(Some(InviteRecord::BY_PROJECT), &project_range(project))?;
+        Ok(invites.into_iter().map(|stored| stored.record).collect())
+    }
+
+    /// Withdraws the invitations with which a member could get back what they are losing.
+    /// `new_role` is `None` if they lose all access. The same commit must write the project record,
+    /// so that it conflicts with a concurrent use.
     ///
-    /// For example, Ben joined with the link in the family's chat, which has uses left. After his
-    /// removal, he could accept it again, or sign up with it under another name. The invitation
-    /// that only Grandma has received stays, because nobody has used it.
+    /// The server cannot know who holds an invitation, and its holder can sign up under any name.
+    /// For example, Anna sent Ben an editor's link by mistake, and then the viewer's link with which
+    /// he joined. After his removal, he could still open the first one.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub(crate) fn end_used_invites(
+    pub(crate) fn withdraw_invites_above(
         &self,
         changes: &mut RecordChanges,
         project: ProjectNumber,
         new_role: Option<Role>,
     ) -> Result<()> {
-        let invites: Vec<Versioned<InviteRecord>> =
-            self.all(Some(InviteRecord::BY_PROJECT), &project_range(project))?;
-        for Versioned { record: invite, .. } in invites {
-            let is_reusable = invite.is_used && invite.uses_left > 0;
-            if is_reusable && new_role.is_none_or(|role| !role.includes(invite.role)) {
+        for invite in self.invites_to(project)? {
+            // A used-up invitation stays, so that a retried acceptance gets its original response.
+            if invite.uses_left > 0 && new_role.is_none_or(|role| !role.includes(invite.role)) {
                 changes.remove_unchecked(InviteRecord::TABLE, invite.key);
             }
         }

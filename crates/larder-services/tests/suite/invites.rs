@@ -464,12 +464,14 @@ fn invitations_are_removed_with_creator_project_or_expiry() {
         }
     };
     create_invite(&services, &ben, &project, long_lived()).expect("owners are allowed");
-    create_invite(&services, &ann, &project, long_lived()).expect("owners are allowed");
-    invite(&services, &ann, &project, Role::Viewer, 1);
-    assert_eq!(stored_count(&store), 3);
+    assert_eq!(stored_count(&store), 1);
     services
         .remove_user(&operator(), "ben")
         .expect("another owner remains");
+    assert_eq!(stored_count(&store), 0);
+
+    create_invite(&services, &ann, &project, long_lived()).expect("owners are allowed");
+    invite(&services, &ann, &project, Role::Viewer, 1);
     assert_eq!(stored_count(&store), 2);
     store.clock.advance(8 * DAY);
     services.sweep().expect("nothing fails");
@@ -549,7 +551,7 @@ fn a_new_password_ends_the_users_invitations() -> Result<()> {
 }
 
 #[test]
-fn a_member_who_loses_access_cannot_return_with_a_used_invitation() {
+fn a_member_who_loses_access_cannot_return_with_an_older_invitation() {
     type Revoke = fn(&Services, &Caller, &str) -> Result<()>;
     let revocations: [(&str, Revoke); 5] = [
         ("removed from the project", |services, ann, project| {
@@ -584,14 +586,18 @@ fn a_member_who_loses_access_cannot_return_with_a_used_invitation() {
         let [ann, ben] = users(&services, ["ann", "ben"]);
         let project = add_project(&services, &ann, "work").id;
         let for_everyone = invite(&services, &ann, &project, Role::Editor, 10);
-        let for_grandma = invite(&services, &ann, &project, Role::Editor, 1);
+        let sent_by_mistake = invite(&services, &ann, &project, Role::Owner, 1);
         join(&services, &ben, &for_everyone).expect("the invitation is valid");
 
         revoke(&services, &ann, &project).expect(how);
 
-        let under_another_name = sign_up(&services, "benny", &for_everyone);
-        assert_eq!(error_kind(under_another_name), ErrorKind::NotFound, "{how}");
-        sign_up(&services, "grandma", &for_grandma).expect(how);
+        for secret in [&for_everyone, &sent_by_mistake] {
+            let as_himself = join(&services, &ben, secret);
+            assert_eq!(error_kind(as_himself), ErrorKind::NotFound, "{how}");
+            let under_another_name = sign_up(&services, "benny", secret);
+            assert_eq!(error_kind(under_another_name), ErrorKind::NotFound, "{how}");
+        }
+        assert_eq!(open_invites(&services, &project), [], "{how}");
     }
 }
 
