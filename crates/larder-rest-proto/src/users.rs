@@ -164,9 +164,9 @@ pub struct UserChange {
     /// The new password.
     pub password: Option<String>,
     /// If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their
-    /// identity provider accounts.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub revoke_tokens: bool,
+    /// identity provider accounts. Defaults to true if `password` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revoke_tokens: Option<bool>,
     /// If true, removes the user's authenticator app, so that they can log in after losing it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove_totp: bool,

@@ -111,7 +111,7 @@ fn device(server: &Server, user: &str, password: &str) -> Client {
 }
 
 #[test]
-fn password_change_reports_devices_and_can_revoke_them() {
+fn password_reset_revokes_devices_unless_told_to_keep_them() {
     let env = TestEnv::new();
     let server = env.start();
     let added = env.json(&["user", "add", "ann"], 60);
@@ -126,16 +126,21 @@ fn password_change_reports_devices_and_can_revoke_them() {
             .expect("the server responds")
             .status
     };
-    let changed = env.run(&["user", "password", "ann"], 60).ok();
+    let changed = env
+        .run(&["user", "password", "ann", "--keep-devices"], 60)
+        .ok();
     assert!(
         changed
             .stdout
             .contains("1 device or app password belonging to ann can still log in"),
         "{changed}"
     );
-    assert!(changed.stdout.contains("--revoke-devices"), "{changed}");
+    assert!(
+        changed.stdout.contains("`larder user password ann`"),
+        "{changed}"
+    );
     assert_eq!(device_status(), 200);
-    let changed = env.json(&["user", "password", "ann", "--revoke-devices"], 60);
+    let changed = env.json(&["user", "password", "ann"], 60);
     assert_eq!((&changed["devices"], device_status()), (&0.into(), 401));
     assert!(server.stop().success());
 }

@@ -2,11 +2,10 @@
 //! input, never taken from an argument.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
-use super::token::all_tokens;
 use super::{RoleArg, format_quota, format_token_count, parse_quota, password};
 use crate::context::CliContext;
+use crate::escape;
 use crate::output::{self, Table};
-use crate::{escape, prompt};
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
 use larder_core::{Result, existing};
@@ -93,6 +92,9 @@ enum UserCommand {
         no_passkeys: bool,
     },
     /// Change your password, or reset that of another user
+    ///
+    /// A reset also revokes the user's devices, app passwords, passkeys and linked provider accounts,
+    /// because anyone who knew the old password could have added one.
     Password {
         /// User whose password to reset [default: change your own, on the server that this machine
         /// is logged in to]
@@ -100,10 +102,13 @@ enum UserCommand {
         /// Read the password from standard input instead of generating one
         #[arg(long, requires = "name")]
         password_stdin: bool,
-        /// Also revoke the user's devices and app passwords, in case the old password was
-        /// compromised
+        /// Also revoke your devices and app passwords, in case the old password was compromised
+        /// [default for a reset]
         #[arg(long)]
         revoke_devices: bool,
+        /// Reset only the password, for a user who has merely forgotten it
+        #[arg(long, requires = "name", conflicts_with = "revoke_devices")]
+        keep_devices: bool,
     },
     /// Remove a user and their private project
     ///
@@ -213,13 +218,11 @@ impl UserCommand {
             UserCommand::Password {
                 name,
                 password_stdin,
-                mut revoke_devices,
+                keep_devices,
+                ..
             } => {
                 let name = name.unwrap_or_default();
                 let is_quiet = context.options.json;
-                if !revoke_devices && !is_quiet {
-                    revoke_devices = confirm_revoke_tokens(server, &name)?;
-                }
                 let generated = if password_stdin {
                     None
                 } else {
@@ -232,7 +235,7 @@ impl UserCommand {
 
                 let change = json!(UserChange {
                     password: Some(password),
-                    revoke_tokens: revoke_devices,
+                    revoke_tokens: Some(!keep_devices),
                     ..UserChange::default()
                 });
                 let changed = server.request("PATCH", &user_path(&name), Some(change))?;
@@ -260,16 +263,19 @@ impl UserCommand {
                 if !is_quiet && token_count > 0 {
                     output::print(&remaining_tokens_note(&name, token_count));
                 }
-                if !is_quiet && revoke_devices {
+                if !is_quiet && !keep_devices {
                     output::print(&format!(
-                        "Share links that {name} has made keep working until they are removed.\n"
+                        "Revoked all devices, app passwords, passkeys and linked provider accounts \
+                         of {name}.\n\
+                         Share links that {name} has made keep working until they are removed, \
+                         except those from Nextcloud's apps.\n"
                     ));
                 }
                 if !is_quiet && passkeys + identities > 0 {
                     let passkeys = output::count(passkeys as u64, "passkey");
                     let identities = output::count(identities as u64, "linked provider account");
                     output::print(&format!(
-                        "{passkeys} and {identities} can still log in; use --revoke-devices to \
+                        "{passkeys} and {identities} can still log in; omit --keep-devices to \
                          revoke them.\n"
                     ));
                 }
@@ -392,27 +398,6 @@ fn format_users(users: &[User]) -> String {
     table.to_string()
 }
 
-/// Asks whether a password reset should also revoke the user's devices and app passwords, which
-/// would otherwise keep working. Returns false if there is no terminal or nothing to revoke.
-///
-/// The question is asked up front so that a single request can do both. A second request would need
-/// another two-factor code, or the new password.
-fn confirm_revoke_tokens(server: &ApiServer, name: &str) -> Result<bool> {
-    if !prompt::is_interactive() {
-        return Ok(false);
-    }
-    let token_count = all_tokens(server, Some(name), None)?.len();
-    if token_count == 0 {
-        return Ok(false);
-    }
-    let name = escape::line(name);
-    output::print(&format!(
-        "{} belonging to {name} can log in without the password.\n",
-        format_token_count(token_count as u64)
-    ));
-    prompt::confirm("Revoke them too? Devices will have to log in again. [y/N] ")
-}
-
 /// Explains how to revoke the devices and app passwords of `name` that still work after a password
 /// reset.
 fn remaining_tokens_note(name: &str, token_count: u64) -> String {
@@ -420,7 +405,7 @@ fn remaining_tokens_note(name: &str, token_count: u64) -> String {
     format!(
         "{} belonging to {name} can still log in without this password.\n\
          List them with `larder access list`, or revoke them with \
-         `larder user password {name} --revoke-devices`.\n",
+         `larder user password {name}`.\n",
         format_token_count(token_count)
     )
 }

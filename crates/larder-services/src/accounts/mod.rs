@@ -48,7 +48,7 @@ fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEv
         (change.password.is_some(), "password-changed"),
         // A password change that also revokes tokens is logged as a single event.
         (
-            change.revoke_tokens && change.password.is_none(),
+            change.revoke_tokens == Some(true) && change.password.is_none(),
             "tokens-ended",
         ),
         (change.remove_totp, "second-factor-removed"),
@@ -351,6 +351,8 @@ impl Accounts {
             changes.audit(event);
         }
 
+        // Whoever knew the old password could have added a device or a passkey.
+        let revokes_tokens = change.revoke_tokens.unwrap_or(change.password.is_some());
         let mut after = before.clone();
         after.server_role = change.server_role.unwrap_or(after.server_role);
         after.quota_bytes = change.quota.unwrap_or(after.quota_bytes);
@@ -376,10 +378,10 @@ impl Accounts {
         if change.remove_totp {
             after.second_factor = None;
         }
-        if change.revoke_tokens {
+        if revokes_tokens {
             after.unlink_identities(|_| true);
         }
-        if change.revoke_tokens || change.remove_passkeys {
+        if revokes_tokens || change.remove_passkeys {
             self.revoke_passkeys(caller, &mut changes, &mut after)?;
         }
 
@@ -389,13 +391,13 @@ impl Accounts {
         } else if after.is_active_admin() && !before.is_active_admin() {
             self.increment_admins(&mut changes)?;
         }
-        if change.revoke_tokens {
+        if revokes_tokens {
             self.tokens.remove_all(&mut changes, &before.name)?;
         }
 
         self.records.commit(changes)?;
         if change.disabled == Some(true) {
-            self.members.end_used_invites(&before.name)?;
+            self.members.withdraw_invites(&before.name)?;
             self.members.release_locks(&before.name)?;
         }
         if after.password_hash != before.password_hash {

@@ -160,7 +160,7 @@ fn email_does_not_relink_an_unlinked_identity() {
     let revoke_access = || {
         let current = services.records().user("ann").expect("she exists");
         let change = UserChange {
-            revoke_tokens: true,
+            revoke_tokens: Some(true),
             ..UserChange::default()
         };
         services
@@ -255,7 +255,7 @@ fn unlinking_revokes_the_sessions_of_the_identity() {
     let by_identity = log_in_with(&services, &own_identity, false).expect("it is linked");
     let current = services.records().user("ann").expect("she exists");
     let change = UserChange {
-        revoke_tokens: true,
+        revoke_tokens: Some(true),
         ..UserChange::default()
     };
     services
