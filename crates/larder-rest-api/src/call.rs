@@ -20,9 +20,11 @@ pub(crate) const MAX_KEY_BYTES: usize = 255;
 
 /// The header with which a login requests a session that expires after 10 minutes.
 const BRIEF_SESSION_HEADER: &str = "larder-brief";
+/// The header with the ID of the device whose commands will use that session.
+const SESSION_DEVICE_HEADER: &str = "larder-session-device";
 
 /// Secrets from earlier logins that a client sent alongside its credentials. They grant no access,
-/// and only identify the session to keep or the device token to replace.
+/// and only identify the session to keep or replace, or the device token to replace.
 #[derive(Default)]
 pub(crate) struct EarlierSecrets {
     /// The session secret from the cookie.
@@ -31,6 +33,8 @@ pub(crate) struct EarlierSecrets {
     pub(crate) device: Option<String>,
     /// True if a session started by this request should expire after 10 minutes.
     pub(crate) wants_brief_session: bool,
+    /// The ID of the device that asks for such a session.
+    pub(crate) session_device: Option<String>,
 }
 
 impl EarlierSecrets {
@@ -40,17 +44,18 @@ impl EarlierSecrets {
             .extensions
             .get::<SessionCookie>()
             .and_then(|cookie| cookie.0.clone());
-        let device = head
-            .headers
-            .get(REPLACES_HEADER)
-            .and_then(|token| token.to_str().ok())
-            .map(str::to_owned);
         Self {
             session,
-            device,
+            device: header_text(&head.headers, REPLACES_HEADER),
             wants_brief_session: head.headers.contains_key(BRIEF_SESSION_HEADER),
+            session_device: header_text(&head.headers, SESSION_DEVICE_HEADER),
         }
     }
+}
+
+fn header_text(headers: &http::HeaderMap, name: impl http::header::AsHeaderName) -> Option<String> {
+    let value = headers.get(name)?.to_str().ok()?;
+    Some(value.to_owned())
 }
 
 /// A room participant's token, passed as an HTTP extension. The server layer above the API reads

@@ -91,24 +91,28 @@ fn browser_session_needs_a_csrf_token_for_changes() {
         &valid_credentials,
     );
     assert_eq!(first.status, 200, "{}", first.text());
-    let token = first.json()["csrf_token"]
-        .as_str()
-        .expect("there is a token")
-        .to_owned();
     let first_cookie = cookie(&first);
     assert!(first_cookie.starts_with("larder=") && !first_cookie.contains("attacker"));
     let second = log_in(&mut page, &first_cookie, &valid_credentials);
+    let second_cookie = cookie(&second);
     assert_ne!(
-        cookie(&second),
-        first_cookie,
-        "a login must not continue an earlier session"
+        second_cookie, first_cookie,
+        "a login must not keep an earlier secret"
     );
+    let replaced = page
+        .send("GET", "/api/me", &[("Cookie", &first_cookie)], b"")
+        .expect("the server responds");
+    assert_eq!(replaced.status, 401, "the earlier cookie still works");
+    let token = second.json()["csrf_token"]
+        .as_str()
+        .expect("there is a token")
+        .to_owned();
 
     let mut send = |line: &str, extra: &[(&str, &str)], body: &[u8]| {
         let (method, path) = line
             .split_once(' ')
             .expect("the line has a method and a path");
-        let headers = [&[JSON, ("Cookie", &first_cookie[..])], extra].concat();
+        let headers = [&[JSON, ("Cookie", &second_cookie[..])], extra].concat();
         page.send(method, path, &headers, body)
             .expect("the server responds")
     };
@@ -489,8 +493,7 @@ fn one_code_both_resets_a_password_and_revokes_devices() {
 
     let url = format!("http://{}", server.address());
     let change = env.command(&["user", "password", "ann", "--server", &url, "--code", code]);
-    // Confirm the prompt, then enter the password.
-    let answers = format!("y\n{PASSWORD}\n");
+    let answers = format!("{PASSWORD}\n");
     let changed = process::start(&mut process::on_terminal(&change))
         .feed(answers.as_bytes())
         .finish(60)
@@ -498,7 +501,7 @@ fn one_code_both_resets_a_password_and_revokes_devices() {
     assert!(
         changed
             .stdout
-            .contains("1 device or app password belonging to ann can log in"),
+            .contains("Revoked all devices, app passwords, passkeys"),
         "{changed}"
     );
     assert!(

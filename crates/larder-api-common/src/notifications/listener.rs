@@ -194,6 +194,12 @@ impl Listener {
         self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
     }
 
+    /// Returns true if the caller's credentials are no longer valid.
+    pub(super) fn is_logged_out(&self) -> bool {
+        let callers = self.project.services().callers();
+        !callers.is_still_valid(&self.caller)
+    }
+
     /// Returns true if the device and its user still exist, and the user may still read the
     /// project.
     async fn may_listen(&self) -> Result<bool> {

@@ -57,6 +57,7 @@ impl<S: EventSource> Session<S> {
                         .send_notifications(&mut self.listener, &mut self.socket)
                         .await?
                 }
+                None if self.listener.is_logged_out() => return Err(CloseReason::LOGGED_OUT),
                 None => return Err(CloseReason::Close(CloseCode::Away)),
             }
         }

@@ -151,6 +151,12 @@ pub enum CloseReason {
     Close(CloseCode),
 }
 
+impl CloseReason {
+    /// The client's credentials are no longer valid. The code is HTTP's 401, in the range for
+    /// applications. Source: RFC 6455 § 7.4.2.
+    pub const LOGGED_OUT: Self = Self::Close(CloseCode::Library(4401));
+}
+
 /// The result of [`Socket::receive`].
 pub enum Received {
     /// A heartbeat was sent. The caller should now check whether the client still has access.

@@ -89,5 +89,5 @@ pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
         call.services
             .logins()
             .log_in_with_link(&user, &secret, call.request_client())?;
-    Ok(login_reply(session, cookie))
+    login_reply(call, session, cookie)
 }

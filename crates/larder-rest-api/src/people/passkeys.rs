@@ -128,7 +128,7 @@ pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
         .services
         .logins()
         .log_in_with_passkey(&signature, call.request_client())?;
-    Ok(login_reply(session, secret))
+    login_reply(call, session, secret)
 }
 
 /// Returns the options that a browser needs to create a passkey.

@@ -1,5 +1,6 @@
 //! Browser sessions: logging in, logging out, and listing the caller's own sessions.
 
+use super::tokens::link_fate;
 use crate::call::ApiCall;
 use crate::page::{PageRequest, key_by_time};
 use crate::reply::{HandlerResult, Reply};
@@ -71,30 +72,44 @@ pub(crate) struct SessionEntry {
     current: bool,
     /// The session's last use. Null if it has never been used.
     last_used: Option<TokenUse>,
+    /// The number of share links that were made in the session, and end if the caller revokes it.
+    links: u64,
 }
 
 /// Starts a session.
 pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let created = if call.earlier_secrets.wants_brief_session {
-        call.services.logins().begin_brief_session(caller)
+        let device = call.earlier_secrets.session_device.as_deref();
+        call.services.logins().begin_brief_session(caller, device)
     } else {
         call.services.logins().begin_session(caller)
     };
     let (session, secret) = created?;
-    Ok(login_reply(session, secret))
+    login_reply(call, session, secret)
 }
 
-/// Builds the response to a login, which sets a cookie with the session's secret.
-pub(super) fn login_reply(session: BrowserSession, secret: String) -> Reply {
+/// Builds the response to a login, which sets a cookie with the session's secret, and ends the
+/// session whose cookie that replaces.
+pub(super) fn login_reply(
+    call: &ApiCall,
+    mut session: BrowserSession,
+    secret: String,
+) -> HandlerResult {
+    if let Some(earlier) = &call.earlier_secrets.session {
+        call.services
+            .logins()
+            .replace_session(earlier, &mut session)?;
+    }
+
     let csrf_token = session.csrf_token();
     let BrowserSession { user, id, .. } = session;
-    Reply::ok(&LoggedIn {
+    let reply = Reply::ok(&LoggedIn {
         user,
         session: id,
         csrf_token,
-    })
-    .with_cookie(secret)
+    });
+    Ok(reply.with_cookie(secret))
 }
 
 /// Revokes the session that sent the request, if any, and clears its cookie.
@@ -110,6 +125,10 @@ pub(crate) fn log_out(call: &ApiCall) -> HandlerResult {
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let current_id = caller.session().map(|session| session.id.as_str());
+    let link_counts = call
+        .services
+        .shares()
+        .count_by_login(caller, &caller.user)?;
     let to_entry = |info: SessionInfo| {
         let SessionInfo { session, last_use } = info;
         Ok(SessionEntry {
@@ -117,6 +136,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
             expires: time::rfc3339(session.expires_at),
             current: current_id == Some(session.id.as_str()),
             last_used: last_use.map(TokenUse::from),
+            links: link_counts.get(&session.id).copied().unwrap_or_default(),
             id: session.id,
         })
     };
@@ -130,16 +150,34 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 
 /// Revokes one of the calling user's sessions.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    call.services
-        .logins()
-        .revoke_session(call.require_caller()?, call.param("id"))?;
+    let caller = call.require_caller()?;
+    let id = call.param("id");
+    settle_links(call, |session| session.id == id)?;
+    call.services.logins().revoke_session(caller, id)?;
     Ok(Reply::empty())
 }
 
 /// Revokes all of the calling user's sessions.
 pub(crate) fn remove_all(call: &ApiCall) -> HandlerResult {
+    settle_links(call, |_| true)?;
     call.services
         .logins()
         .revoke_all_sessions(call.require_caller()?)?;
     Ok(Reply::empty().with_cleared_cookie())
+}
+
+/// Ends or keeps the share links of the sessions that are about to be revoked.
+fn settle_links(
+    call: &ApiCall,
+    is_revoked: impl Fn(&BrowserSession) -> bool,
+) -> Result<(), Failure> {
+    let caller = call.require_caller()?;
+    let sessions = call.services.logins().sessions(caller)?;
+    let ids: Vec<&str> = sessions
+        .iter()
+        .filter(|info| is_revoked(&info.session))
+        .map(|info| info.session.id.as_str())
+        .collect();
+    let shares = call.services.shares();
+    Ok(shares.settle_for_sessions(caller, &ids, link_fate(call)?)?)
 }

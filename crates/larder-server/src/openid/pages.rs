@@ -144,20 +144,19 @@ async fn finish(
 
     let links_by_email = pages.provider.settings.links_by_email;
     let client_info = describe_client(client.address, &headers);
+    let earlier_cookie = cookie::secret(&headers, is_secure).map(str::to_owned);
     let identify = move |provider: &Provider, services: &Services| {
         let identity = provider.identity(&code, &pending)?;
         let identity = VerifiedIdentity {
             client: Some(client_info),
             ..identity
         };
-        let session = services
-            .logins()
-            .log_in_with_identity(&identity, links_by_email)?;
+        let session = start_session(services, &identity, links_by_email, earlier_cookie)?;
         Ok((identity, session))
     };
 
     match pages.call(identify).await {
-        Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
+        Ok((_, Some(session))) => pages.complete_login(&return_to, &session, is_secure),
         // The identity is not linked to a user yet, so keep the login pending and ask for one.
         Ok((identity, None)) => {
             let no_problem = "";
@@ -226,6 +225,7 @@ async fn link(
     };
 
     let linked_identity = identity.clone();
+    let earlier_cookie = cookie::secret(&parts.headers, is_secure).map(str::to_owned);
     let link_and_log_in = move |_: &Provider, services: &Services| {
         match &link_target {
             LinkTarget::Existing(caller) => {
@@ -236,13 +236,11 @@ async fn link(
                 .sign_up_with_identity(&linked_identity, name)?,
         }
         let links_by_email = false;
-        services
-            .logins()
-            .log_in_with_identity(&linked_identity, links_by_email)
+        start_session(services, &linked_identity, links_by_email, earlier_cookie)
     };
 
     match pages.call(link_and_log_in).await {
-        Ok(Some((_, session))) => {
+        Ok(Some(session)) => {
             // Remove the pending login, so that it cannot be completed again.
             pages
                 .logins
@@ -346,6 +344,24 @@ impl ProviderPages {
             &format!("<h1>Login failed</h1>\n{problem}<p>Go back and try again.</p>\n"),
         )
     }
+}
+
+/// Starts a session in place of the one that the browser had, and returns its cookie secret. Returns
+/// `None` if the identity is not linked to a user.
+fn start_session(
+    services: &Services,
+    identity: &VerifiedIdentity,
+    links_by_email: bool,
+    earlier_cookie: Option<String>,
+) -> Result<Option<String>> {
+    let logins = services.logins();
+    let Some((mut session, secret)) = logins.log_in_with_identity(identity, links_by_email)? else {
+        return Ok(None);
+    };
+    if let Some(earlier) = earlier_cookie {
+        logins.replace_session(&earlier, &mut session)?;
+    }
+    Ok(Some(secret))
 }
 
 /// Returns the path to redirect to after login. It is appended to this server's URL, so it cannot

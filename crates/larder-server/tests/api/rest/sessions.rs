@@ -1,5 +1,6 @@
 //! Tests what a session allows, and which actions still require the password.
 
+use super::slow_reader::SocketReader;
 use super::{USER_PASSWORD, caller, ok, send};
 use crate::support::World;
 use base64::Engine;
@@ -11,12 +12,19 @@ use sha2::{Digest, Sha256};
 
 /// Logs in, and returns the response and a caller in the new session.
 fn log_in(world: &World, user: &str) -> (Value, Caller) {
+    let (reply, in_session, _) = log_in_browser(world, user, None);
+    (reply, in_session)
+}
+
+/// Logs in with a browser that sends the cookie `earlier`. Also returns the new cookie.
+fn log_in_browser(world: &World, user: &str, earlier: Option<&str>) -> (Value, Caller, String) {
     // Give each session a distinct time, because sessions are listed in time order.
     world.clock.advance(1);
     let requester = caller(world, user);
     let credentials = json!({ "user": user, "password": USER_PASSWORD }).to_string();
     let request = http::Request::post("/api/auth/login").header("Content-Type", "application/json");
     let request = request
+        .extension(SessionCookie(earlier.map(str::to_owned)))
         .body(http_body_util::Full::<bytes::Bytes>::from(credentials))
         .expect("the request is valid");
     let response = world
@@ -40,7 +48,59 @@ fn log_in(world: &World, user: &str) -> (Value, Caller) {
         .session_caller(&secret)
         .expect("the record is readable")
         .expect("the session is valid");
-    (reply.json(), in_session)
+    (reply.json(), in_session, secret)
+}
+
+#[test]
+fn confirming_the_password_renews_the_session_of_the_browser() {
+    let world = World::new();
+    let (logins, callers) = (world.services.logins(), world.services.callers());
+    let has_ended = |cookie: &str| {
+        let found = logins.session_caller(cookie);
+        found.expect("the record is readable").is_none()
+    };
+    let (first, download, first_cookie) = log_in_browser(&world, "ann", None);
+
+    let (second, ann, second_cookie) = log_in_browser(&world, "ann", Some(&first_cookie));
+
+    let listed = ok(&world, &ann, "GET /api/auth/sessions", Value::Null);
+    assert_eq!(listed["items"].as_array().map(Vec::len), Some(1));
+    assert_eq!(second["session"], first["session"]);
+    assert!(has_ended(&first_cookie));
+    assert!(callers.is_still_valid(&download), "running requests go on");
+
+    // Another user's login in that browser ends the session, with all of its requests.
+    let (third, ..) = log_in_browser(&world, "vic", Some(&second_cookie));
+    assert_ne!(third["session"], first["session"]);
+    assert!(has_ended(&second_cookie));
+    assert!(!callers.is_still_valid(&download) && !callers.is_still_valid(&ann));
+}
+
+#[test]
+fn sockets_say_that_their_session_has_ended() {
+    for (line, body) in [
+        ("DELETE /api/auth/sessions/ID", Value::Null),
+        ("PATCH /api/users/vic", json!({ "disabled": true })),
+        ("PATCH /api/users/vic", json!({ "password": "another one" })),
+        ("DELETE /api/users/vic", Value::Null),
+    ] {
+        let world = World::new();
+        let (login, vic) = log_in(&world, "vic");
+        let mut sockets = ["/api/events", "/api/projects/home/ws"]
+            .map(|path| SocketReader::open_at(&world, &vic, path));
+
+        let requester = if line.contains("sessions") {
+            caller(&world, "vic")
+        } else {
+            Caller::operator("ann")
+        };
+        let id = login["session"].as_str().expect("there is an id");
+        ok(&world, &requester, &line.replace("ID", id), body);
+
+        for socket in &mut sockets {
+            assert_eq!(socket.close_code(), 4401, "{line}");
+        }
+    }
 }
 
 #[test]
@@ -267,4 +327,25 @@ pub(super) fn new_passkey(world: &World) -> Value {
         "client_data": URL_SAFE_NO_PAD.encode(client.to_string()),
         "attestation": URL_SAFE_NO_PAD.encode([&start[..], &[data.len() as u8], &data].concat()),
     })
+}
+
+#[test]
+fn a_password_reset_revokes_app_passwords_unless_told_otherwise() {
+    for (reset, remaining) in [
+        (json!({ "password": "another one" }), 0),
+        (
+            json!({ "password": "another one", "revoke_tokens": false }),
+            1,
+        ),
+        (json!({ "display_name": "Vic" }), 1),
+    ] {
+        let world = World::new();
+        let token = json!({ "name": "backup", "scopes": "read" });
+        ok(&world, &caller(&world, "vic"), "POST /api/tokens", token);
+
+        let admin = Caller::operator("ann");
+        let user = ok(&world, &admin, "PATCH /api/users/vic", reset.clone());
+
+        assert_eq!(user["tokens"], remaining, "{reset}");
+    }
 }

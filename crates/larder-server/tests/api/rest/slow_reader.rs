@@ -23,6 +23,8 @@ const MISSED: usize = 3;
 /// The first bytes of a text frame and of a ping frame. Source: RFC 6455 § 5.2.
 const TEXT: u8 = 0x81;
 const PING: u8 = 0x89;
+/// The first byte of a close frame.
+const CLOSE: u8 = 0x88;
 /// A client's response to a ping: an empty pong with a zero mask.
 const PONG: [u8; 6] = [0x8a, 0x80, 0, 0, 0, 0];
 /// The length byte that indicates that a 16-bit length follows.
@@ -78,6 +80,18 @@ impl<'a> SocketReader<'a> {
             .expect("the server sends")
             .expect("the connection is open");
         bytes
+    }
+
+    /// Waits until the server closes the socket, and returns the code. Pings get no response, because
+    /// the connection may be gone already.
+    pub(super) fn close_code(&mut self) -> u16 {
+        let mut head = self.read_bytes(2);
+        while head == [PING, 0] {
+            head = self.read_bytes(2);
+        }
+        assert_eq!(head, [CLOSE, 2]);
+        let code = self.read_bytes(2);
+        u16::from_be_bytes([code[0], code[1]])
     }
 
     /// Responds to pings until the next message starts, and returns the length of the message's
