@@ -126,6 +126,7 @@ fn work_with_files(server: &Machine, dav: &mut Client) {
     let id = text(&server.run("share add home/Docs")["id"]);
     server.run("share list");
     server.run("share list home/Docs/d.txt");
+    server.run("share readers home/Docs");
     server.run("share show home/Docs");
     server.run(&format!("share remove home {id}"));
 

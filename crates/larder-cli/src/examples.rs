@@ -403,6 +403,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "Find a file in the web app",
         "larder admin url ~/Larder/home/plan.odt",
     ),
+    (
+        "See who can read a photo",
+        "larder share readers photos/2026/beach.jpg",
+    ),
     ("Copy a link again", "larder share show photos/2026"),
     (
         "Release a lock that a crashed editor left behind",

@@ -14,8 +14,6 @@ from .texts import author, has_text, text
 
 # The maximum number of failures in one dialog, and of browser tabs that open without a question.
 MAX_LISTED = 8
-# How long a new link works, in days.
-LINK_DAYS = 30
 SECOND_FACTOR_CODES = ("second-factor-required", "second-factor-wrong")
 LOGIN_CODES = ("recent-login-required", "invalid-credentials", *SECOND_FACTOR_CODES)
 # The actions that also apply outside the mounts, for example in a synced folder.
@@ -70,6 +68,9 @@ def _show_details(message, details, action=None, argument=None):
 def _run_on_paths(name, paths, for_each):
     if name == "link":
         _copy_links(paths, for_each)
+        return
+    if name == "readers":
+        _show_readers(paths, for_each)
         return
     if name == "resolve":
         _resolve_conflicts(paths, for_each)
@@ -248,18 +249,26 @@ def _share(path, *arguments):
     return _run_with_password(arguments, text("link.password"), lambda: _browse(path))
 
 
+def _add_link(path):
+    try:
+        return _share(path, "add", "--yes")
+    except CommandError as error:
+        if error.code != "uploads-would-be-readable":
+            raise
+    dialogs.ask(text("link.reveal-uploads", name=_name(path)), ["create"])
+    return _share(path, "add", "--yes", "--reveal-uploads")
+
+
 def _copy_links(paths, for_each):
     links = for_each(lambda path: _unless_missing(lambda: _share(path, "show")), paths)
 
     if missing := [path for path, link in links.items() if link is None]:
-        names = text("quoted", name=_name(missing[0]))
-        if len(missing) > 1:
-            names = text("and-more", first=names, count=len(missing) - 1)
-        question = text("link.create", names=names, days=LINK_DAYS)
+        names = _names(missing)
+        question = text("link.create", names=names)
         for path in filter(mounts.is_project_root, missing):
             question += "\n" + text("link.whole-project", name=_name(path))
         dialogs.ask(question, ["create"])
-        links |= for_each(lambda path: _share(path, "add", "--yes", f"--expires={LINK_DAYS}d"), missing)
+        links |= for_each(_add_link, missing)
 
     if found := [link for link in links.values() if link]:
         message = text("link.copied")
@@ -269,6 +278,46 @@ def _copy_links(paths, for_each):
         for reach in sorted({link["link_reach"] for link in found if "link_reach" in link}):
             message += "\n" + text(f"link.reach.{reach}")
         dialogs.copy(message, "\n".join(link["link"] for link in found))
+
+
+def _show_readers(paths, for_each):
+    """Shows everyone who can read any of `paths`."""
+    answers = for_each(lambda path: command.run("share", "readers", path), paths)
+    # An answer for only some of the paths could make the others look private.
+    if len(answers) < len(paths):
+        return
+
+    def merged(field, key):
+        return list({item[key]: item for answer in answers.values() for item in answer[field]}.values())
+
+    members = _shortened([member["display_name"] for member in merged("members", "user")])
+    lines = [text("readers.heading", names=_names(paths)), text("readers.members", names=members)]
+    if invites := merged("invites", "id"):
+        lines.append(text("readers.invites", count=len(invites)))
+
+    links = [link for link in merged("links", "id") if link["kind"] != "upload"]
+    for link in links[:MAX_LISTED]:
+        name = (link["path"] or "").rpartition("/")[2]
+        key = "copy" if link["reach"] == "copy" else "link" if name else "project"
+        lines.append(text(f"readers.{key}", name=name, by=link["by"]))
+    if more := len(links[MAX_LISTED:]) + sum(answer["omitted_links"] for answer in answers.values()):
+        lines.append(text("and-more", first="…", count=more))
+
+    if all(answer["members_only"] for answer in answers.values()):
+        lines.append(text("readers.members-only"))
+    dialogs.tell("\n".join(lines))
+
+
+def _names(paths):
+    """Names the first of `paths`, and counts the others."""
+    first = text("quoted", name=_name(paths[0]))
+    return text("and-more", first=first, count=len(paths) - 1) if len(paths) > 1 else first
+
+
+def _shortened(names):
+    listed = ", ".join(names[:MAX_LISTED])
+    more = len(names) - MAX_LISTED
+    return text("and-more", first=listed, count=more) if more > 0 else listed
 
 
 def _resolve_conflicts(paths, for_each):
@@ -368,7 +417,7 @@ def _block(program):
     command.run("block", "add", "--", program)
 
 
-# The actions on a file or folder in a mount, except for "link" and "resolve".
+# The actions on a file or folder in a mount, except for "link", "readers" and "resolve".
 PATH_ACTIONS = {
     "keep": _keep,
     "free": _free,

@@ -41,7 +41,7 @@ def actions_for(emblems, is_device, is_one_file):
         actions.append("free")
     actions += transfer_actions_for(emblems)
 
-    actions.append("link")
+    actions += ["link", "readers"]
     if is_one_file:
         actions.append("versions")
     actions.append("browse")

@@ -178,6 +178,8 @@ pub fn each_menu_item_has_its_effect(program: &str) {
         desktop.wait_for_output(script, &state.repeat(2));
     };
 
+    choose("Who can read");
+    desktop.answer("Nobody", "");
     choose("Versions");
     desktop.wait_for_output("cat opened", "/p/home/docs?open=apple.txt&details\n");
     desktop.sh("xdotool key ctrl+a");
@@ -210,6 +212,8 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     let script = "for file in $D/docs/*; do larder share show $file | grep -o 'http.*'; done";
     assert_eq!(links, desktop.sh(script));
     desktop.answer("Valid", "");
+    choose("Who can read");
+    desktop.answer("Anyone", "");
 
     desktop.sh("xdotool mousemove 900 600 click 1");
     desktop.cause_conflict("docs/zebra.txt");

@@ -185,3 +185,38 @@ fn device_joins_through_an_invitation_link() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn commands_show_an_open_invitation_until_a_removal_withdraws_it() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let output = |line: &str| {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        env.run(&arguments, TIMEOUT_SECS).ok().stdout
+    };
+    create_invite(&env, &[]);
+    output("user add ben");
+    output("project member add photos ben --role viewer");
+
+    let members = output("project member list photos");
+    assert!(members.contains("Open invitations"), "{members}");
+    let readers = output("share readers photos");
+    assert!(
+        readers.contains("ben (viewer)") && readers.contains("for 1 editor"),
+        "{readers}"
+    );
+    assert!(!readers.contains("Only members"), "{readers}");
+
+    let removed = output("project member remove photos ben");
+    assert!(removed.contains("Withdrew 1 open invitation"), "{removed}");
+    assert_eq!(
+        output("share readers photos"),
+        "Members  admin (owner)\nOnly members can read this.\n"
+    );
+
+    output("share add photos --yes");
+    let readers = output("share readers photos");
+    assert!(readers.contains("shows photos, by admin"), "{readers}");
+    assert!(!readers.contains("Only members"), "{readers}");
+    server.stop();
+}

@@ -3,29 +3,20 @@
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::folders::{self, PathArgument};
-use super::{format_expiry, parse_expiry, parse_size};
+use super::{format_expiry, parse_expiry, parse_size, readers, unsent};
 use crate::context::CliContext;
 use crate::named_path::NamedPath;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
-use crate::{device_process, escape, prompt, screen, target};
+use crate::prompt;
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorCode, Result};
-use larder_daemon::control::client;
-use larder_daemon::control::protocol::ControlRequest;
-use larder_device::credentials::RegisteredServer;
-use larder_device::folders::stored;
-use larder_rest_proto::{DeviceFolder, FolderState, NewShare, Share, ShareKind};
+use larder_rest_proto::{NewShare, Share, ShareKind};
 use larder_services::generate_password;
-use larder_system::clock::tick;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
-
-/// How long to wait for a mount to send the changes that a link would otherwise miss.
-const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Share files with a link that works without an account
 #[derive(Args, Debug)]
@@ -51,6 +42,14 @@ enum ShareCommand {
     List {
         /// Project, or a file or folder in a project [default: all your projects]
         path: Option<PathBuf>,
+    },
+    /// Show who can read a file or folder
+    ///
+    /// Lists the members of its project, the open invitations, and the working links of all members:
+    /// to the item, to folders above it, to shared copies, and to items inside it.
+    Readers {
+        /// A path in a mount, or a project path such as photos/2024
+        path: String,
     },
     /// Show the link that you have created for viewing a file or folder
     Show {
@@ -80,10 +79,12 @@ struct CreateArgs {
     /// Share a whole project without asking
     #[arg(long)]
     yes: bool,
-    /// When the link expires, such as 7d, 2027-11-20 or never
-    #[arg(long, value_name = "TIME", default_value = "30d")]
-    #[arg(help_heading = "Restrictions")]
-    expires: String,
+    /// Show files that guests have added through an upload-only link, without asking
+    #[arg(long, conflicts_with = "upload")]
+    reveal_uploads: bool,
+    /// When the link expires, such as 7d, 2027-11-20 or never [default: 30d]
+    #[arg(long, value_name = "TIME", help_heading = "Restrictions")]
+    expires: Option<String>,
     /// Protect the link with a generated password, which is shown only once
     #[arg(long, help_heading = "Restrictions")]
     password: bool,
@@ -111,6 +112,7 @@ impl ShareArgs {
         let path = match &self.command {
             ShareCommand::Add(CreateArgs { path, .. })
             | ShareCommand::Remove { project: path, .. }
+            | ShareCommand::Readers { path }
             | ShareCommand::Show { path } => PathArgument::parse(path)?,
             ShareCommand::List { path } => {
                 list(context, &self.server, path.as_deref())?;
@@ -123,8 +125,7 @@ impl ShareArgs {
 
         match self.command {
             ShareCommand::Add(args) => {
-                check_sent(context, &args.path, target)?;
-                warn_of_unsent_folders(context, &server, target);
+                unsent::send_changes(context, &server, &args.path, target)?;
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
@@ -137,9 +138,11 @@ impl ShareArgs {
                 })?;
             }
             ShareCommand::Show { path: argument } => {
-                check_sent(context, &argument, target)?;
-                warn_of_unsent_folders(context, &server, target);
+                unsent::send_changes(context, &server, &argument, target)?;
                 show_own(context, server, &shares_path, path.named())?;
+            }
+            ShareCommand::Readers { .. } => {
+                readers::show(context, &server, &target.project, path.named())?;
             }
             ShareCommand::Remove { id, .. } => {
                 server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
@@ -163,14 +166,15 @@ impl CreateArgs {
             downloads,
             files,
             size,
+            reveal_uploads,
             ..
         } = self;
 
         let upload_bytes = size.as_deref().map(parse_size).transpose()?;
-        let expires = if expires == "never" {
-            None
-        } else {
-            parse_expiry(Some(&expires))?
+        let expires = match expires.as_deref() {
+            None => None,
+            Some("never") => Some(None),
+            time => Some(parse_expiry(time)?),
         };
 
         let generated =
@@ -186,7 +190,7 @@ impl CreateArgs {
             (_, true) => ShareKind::Both,
             _ => ShareKind::Read,
         };
-        let body = json!(NewShare {
+        let mut request = NewShare {
             path: path.to_owned(),
             kind: Some(kind),
             expires,
@@ -194,10 +198,18 @@ impl CreateArgs {
             downloads,
             files,
             upload_bytes,
-            parcel: None
-        });
+            parcel: None,
+            reveal_uploads: reveal_uploads.then_some(true),
+        };
 
-        let mut created = server.request("POST", shares_path, Some(body))?;
+        let mut created = match server.request("POST", shares_path, Some(json!(request))) {
+            Err(error) if error.code() == ErrorCode::UploadsWouldBeReadable => {
+                confirm_revealing_uploads(error)?;
+                request.reveal_uploads = Some(true);
+                server.request("POST", shares_path, Some(json!(request)))?
+            }
+            created => created?,
+        };
         if let Some(password) = generated {
             created["generated_password"] = json!(password);
         }
@@ -205,93 +217,16 @@ impl CreateArgs {
     }
 }
 
-/// Checks that a link to `argument` would show what the user sees in their mount. For example, the
-/// user has deleted the private photos in a folder, and the device has not sent that yet.
-fn check_sent(context: &CliContext, argument: &str, target: &ProjectPath) -> Result<()> {
-    let Ok((source, _)) = target::remote(Path::new(argument)) else {
-        return Ok(());
-    };
-    let store = context.store_in(Some(source))?;
-    let is_ready = || {
-        let path = target.path.clone();
-        let response = client::send_to_running(&store, &ControlRequest::IsReadyToShare { path })?;
-        Ok::<_, Error>(response != Some(Value::Bool(false)))
-    };
-
-    if is_ready()? {
+/// Asks whether to create a link that the server has refused with `error`.
+fn confirm_revealing_uploads(error: Error) -> Result<()> {
+    let consequence = crate::escape::line(error.message()).into_owned();
+    let question = format!(
+        "{consequence}.\nThey were told that other guests cannot see them. Create the link? [y/N] "
+    );
+    if prompt::confirm(&question)? {
         return Ok(());
     }
-
-    // A device delays the changes to a busy folder. If it cannot send them, the wait below fails.
-    let started = tick();
-    let _ = client::send_to_running(&store, &ControlRequest::Push { wait_ms: 0 });
-    while !is_ready()? {
-        if tick().since(started) >= SEND_TIMEOUT {
-            let message =
-                format!("{argument} has unsent changes, so a link would not show what you see");
-            return Err(Error::conflict(message)
-                .with_code(ErrorCode::Unsent)
-                .with_hint("resume any paused uploads, run `larder push --wait`, and try again"));
-        }
-        screen::pause();
-    }
-    Ok(())
-}
-
-/// Warns of each synced or published folder that a link to `target` covers, and that may have unsent
-/// changes. Unlike a mount, a folder cannot tell which of its files are unsent, so refusing would
-/// block every link during a long upload.
-fn warn_of_unsent_folders(context: &CliContext, server: &ApiServer, target: &ProjectPath) {
-    let Some(login) = server.login() else { return };
-    match unsent_folders(context, login, target) {
-        Ok(folders) => {
-            for folder in folders {
-                eprintln!(
-                    "larder: {} may have unsent changes ({}), so the link can show files that you \
-                     have deleted or edited there; check `larder folders` before you send it",
-                    escape::line(&folder.local_path),
-                    folder.state
-                );
-            }
-        }
-        Err(error) => eprintln!(
-            "larder: cannot check synced folders for unsent changes: {}",
-            escape::line(&error.to_string())
-        ),
-    }
-}
-
-/// Returns the folders that overlap `target`, and that are not up to date even after a push.
-fn unsent_folders(
-    context: &CliContext,
-    login: &RegisteredServer,
-    target: &ProjectPath,
-) -> Result<Vec<DeviceFolder>> {
-    let store = device_process::locate(context, login)?;
-    let shared = Path::new("/").join(&target.path);
-    let mut covered = stored(&store.data)?;
-    covered.retain(|folder| {
-        let remote = Path::new(&folder.remote);
-        [&folder.project, &folder.project_name].contains(&&target.project)
-            && (shared.starts_with(remote) || remote.starts_with(&shared))
-    });
-    let list_unsent = || {
-        let mut listed = context.folders_of(&store)?;
-        listed.retain(|listed| {
-            let path = Path::new(&listed.local_path);
-            listed.state != FolderState::UpToDate
-                && covered.iter().any(|folder| folder.local == path)
-        });
-        Ok(listed)
-    };
-
-    // A push scans every folder, so it would make a large one busy for no reason.
-    if covered.is_empty() || list_unsent()?.is_empty() {
-        return Ok(Vec::new());
-    }
-    // If the push fails, the states say so.
-    let _ = client::send_to_running(&store, &ControlRequest::Push { wait_ms: 0 });
-    list_unsent()
+    Err(error.with_hint("move those files elsewhere first, or pass `--reveal-uploads`"))
 }
 
 fn confirm_whole_project(project: &str) -> Result<()> {
@@ -347,22 +282,38 @@ fn show_own(
 fn list(context: &CliContext, option: &ServerOption, path: Option<&Path>) -> Result<()> {
     let folders = folders::expand(context, option, path)?;
     let mut shares = Vec::new();
+    let mut arguments = Vec::new();
     for folder in &folders {
         let ProjectPath { project, path, .. } = &folder.target;
         let server = option.find_for(context, &folder.target)?;
-        let mut request = format!("{}/shares", server.project_api_path(project)?);
+        let project_path = server.project_api_path(project)?;
+        let mut request = format!("{project_path}/shares");
         if !path.is_empty() {
             request += &format!("?path={}", encoded(path));
         }
+
+        let id = server.request("GET", &project_path, None)?["id"].take();
         for share in server.list::<ApiObject<Share>>(&request)? {
-            shares.push((folder.named(), share));
+            // A link to shared copies of photos may belong to another project.
+            let other_project = if id == share.entry.project {
+                None
+            } else {
+                let request = format!("/api/projects/{}", encoded(&share.entry.project));
+                let other = server.request("GET", &request, None)?;
+                other["name"].as_str().map(PathBuf::from)
+            };
+            arguments.push((folder.named(), other_project));
+            shares.push(share);
         }
     }
 
-    let listed = shares.iter().map(|(_, share)| json!(share)).collect();
-    let rows: Vec<_> = shares
-        .into_iter()
-        .map(|(named, share)| (named, share.entry))
+    let listed = shares.iter().map(|share| json!(share)).collect();
+    let named = arguments.iter().map(|(named, other)| match other {
+        Some(argument) => NamedPath { argument, path: "" },
+        None => *named,
+    });
+    let rows: Vec<_> = named
+        .zip(shares.into_iter().map(|share| share.entry))
         .collect();
     context.show(&listed, |_: Value| format_shares(&rows))
 }
@@ -404,6 +355,8 @@ fn format_shares(shares: &[(NamedPath<'_>, Share)]) -> String {
         let mut allows = format_permissions(share);
         if share.inactive {
             allows += " (inactive)";
+        } else if share.withdrawn > 0 {
+            allows += &format!(" ({} withdrawn)", count(share.withdrawn, "photo"));
         }
         table.add([
             id.clone(),
@@ -418,9 +371,10 @@ fn format_shares(shares: &[(NamedPath<'_>, Share)]) -> String {
 }
 
 fn format_path(share: &Share, named: NamedPath<'_>) -> String {
-    match &share.path {
-        Some(path) => named.pasteable(path),
-        None => format!("(deleted) in {}", named.pasteable("")),
+    match (&share.path, &share.former_path) {
+        (Some(path), _) => named.pasteable(path),
+        (None, Some(path)) => format!("{} (ended)", named.pasteable(path)),
+        (None, None) => format!("(deleted) in {}", named.pasteable("")),
     }
 }
 
