@@ -38,6 +38,19 @@ struct Document {
     vacated: Vec<VacatedName>,
 }
 
+impl Document {
+    /// Returns true if the current name is a backup of `wanted`, or of a name that the node has
+    /// lost. The next version may have been renamed since the save that made the backup.
+    fn is_set_aside(&self, wanted: &Location) -> bool {
+        let Some((_, name)) = &self.location else {
+            return false;
+        };
+        let vacated = self.vacated.iter().map(|vacated| &vacated.location);
+        let mut originals = vacated.chain([wanted]);
+        originals.any(|(_, original)| is_backup_name(name, original))
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct VacatedName {
     location: Location,
@@ -157,6 +170,28 @@ pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
         set(document_key(id), node.id.0.to_be_bytes().to_vec());
     }
     Ok((id, ops))
+}
+
+/// Returns the operations that let the document `id` lead to `node`, a new file or folder that
+/// stands in for the document's last node.
+pub fn redirect_ops(id: NodeId, node: &Node) -> Vec<Op> {
+    let mut records = vec![(document_key(id), node.id.0.to_be_bytes().to_vec())];
+    if node.is_file() {
+        let document = Document {
+            id,
+            location: node.name.clone().map(|name| (node.parent, name)),
+            vacated: Vec::new(),
+        };
+        records.push((node_key(node.id), keys::encode(&document)));
+        records.push((ANY_TRACKED.to_vec(), Vec::new()));
+    }
+
+    let to_op = |(key, value)| Op::SetRecord {
+        table: TABLE,
+        key,
+        value: Some(value),
+    };
+    records.into_iter().map(to_op).collect()
 }
 
 /// Returns the operation that offers the document `id` to `file`. The file takes the document if it
@@ -401,8 +436,7 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         Some(id) => keys::decode_id(&id)?,
         None => former.id,
     };
-    let current_location = load(txn, current)?.and_then(|document| document.location);
-    let is_set_aside = current_location.is_some_and(|(_, name)| is_backup_name(&name, &location.1));
+    let is_set_aside = load(txn, current)?.is_some_and(|document| document.is_set_aside(&location));
     match txn.is_visible(current) {
         Ok(true) if !is_set_aside => Ok(()),
         Ok(_) => hand_over(txn, former.id, current, id, location),
@@ -438,15 +472,11 @@ fn hand_over(
         && let Some(node) = txn.find_node(from)?
     {
         // A node that still has a name is a backup, or is in a deleted folder.
-        match &document.location {
-            Some((_, name)) if !is_backup_name(name, &location.1) => {
-                txn.set_record(
-                    TABLE,
-                    &previous_key(to),
-                    Some(from.0.to_be_bytes().to_vec()),
-                )?;
-            }
-            _ => document.location = None,
+        if document.location.is_none() || document.is_set_aside(&location) {
+            document.location = None;
+        } else {
+            let previous = from.0.to_be_bytes().to_vec();
+            txn.set_record(TABLE, &previous_key(to), Some(previous))?;
         }
         let former = HeldDocument::new(document, &node);
         txn.set_record(TABLE, &former_key(from), Some(keys::encode(&former)))?;

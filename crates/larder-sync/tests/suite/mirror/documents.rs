@@ -175,6 +175,50 @@ fn only_a_save_passes_a_document_on() {
 }
 
 #[test]
+fn only_the_backup_names_of_programs_pass_a_document_on() {
+    let backups = [
+        "a.txt~",
+        "a.txt.bak",
+        "a.txt.orig",
+        "a.txt.~12~",
+        "a.txt.sb-4f2a-Xk",
+        "a.txt~RF1c2d.TMP",
+        "a.txt___jb_old___",
+        "a.bak",
+        ".a.txt~",
+        "!home!anna!a.txt~",
+        "~WRL0001.tmp",
+        "9F3C41A7.tmp",
+    ];
+    let renames = [
+        "a.txt.signed",
+        "a.txt.2025",
+        "a.txt.1",
+        "a.txt2",
+        "a.txt.gpg",
+        "b.txt~",
+        "ba.txt~",
+        "contract.bak",
+        "2025.old",
+        "notes.tmp",
+        "~archive.txt",
+    ];
+    let backups = backups.map(|new_name| (new_name, "a.txt"));
+    let renames = renames.map(|new_name| (new_name, new_name));
+    for (new_name, expected) in backups.into_iter().chain(renames) {
+        for is_online in [true, false] {
+            let (world, document) = World::new(is_online);
+            world.run(&format!("mv a.txt {new_name}; new a.txt; wait"));
+            assert_eq!(
+                world.name_of(document).as_deref(),
+                Some(expected),
+                "{new_name}, online: {is_online}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_document_survives_a_rename_between_two_offline_saves() {
     for first in SAVES {
         for second in SAVES {
