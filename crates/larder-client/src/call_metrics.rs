@@ -11,7 +11,7 @@ use larder_device_proto::{
     Origin, PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage,
     TreePage, WantedSlices, WireCopies, WireMove,
 };
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -124,6 +124,10 @@ impl Origin for CountedOrigin {
 
     fn departures(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, Departure>> {
         self.count(Call::Lookup, |origin| origin.departures(nodes))
+    }
+
+    fn linked(&self, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
+        self.count(Call::Lookup, |origin| origin.linked(nodes))
     }
 
     fn move_out(&self, request: &WireMove) -> Result<NodeId> {

@@ -27,7 +27,7 @@ use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -391,6 +391,17 @@ impl Origin for HttpOrigin {
             }
         }
         Ok(departures)
+    }
+
+    fn linked(&self, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
+        let mut linked = HashSet::new();
+        for batch in nodes.chunks(MAX_QUERY_NODES) {
+            let response: WireNodeIds = self.json(Method::POST, "/linked", encode_nodes(batch))?;
+            for id in response.nodes {
+                linked.insert(NodeId(parse_number(&id)?));
+            }
+        }
+        Ok(linked)
     }
 
     fn move_out(&self, request: &WireMove) -> Result<NodeId> {

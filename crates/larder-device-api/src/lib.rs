@@ -44,6 +44,7 @@ mod frames;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod hosts;
+mod ignored;
 mod locks;
 mod moves;
 mod notifications;
@@ -247,6 +248,7 @@ impl DeviceApi {
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
             Route::States => states::states(service, head, body).await,
             Route::Departures => moves::departures(service, caller, head, body).await,
+            Route::Linked => tree::linked(service, head, body).await,
             Route::Move => moves::move_out(service, caller, head, body).await,
             Route::Copies => moves::follow_copies(service, caller, head, body).await,
             Route::Chunks(id) => {

@@ -38,6 +38,7 @@ pub(crate) enum Route {
     Lookup(NodeId),
     States,
     Departures,
+    Linked,
     Move,
     Copies,
     Chunks(NodeId),
@@ -90,6 +91,7 @@ impl Route {
             ["tree"] => Route::Tree,
             ["states"] => Route::States,
             ["moved"] => Route::Departures,
+            ["linked"] => Route::Linked,
             ["moves"] => Route::Move,
             ["copies"] => Route::Copies,
             ["changes"] => Route::Changes,
@@ -162,6 +164,7 @@ impl Route {
             | Route::Tree
             | Route::Lookup(_)
             | Route::Departures
+            | Route::Linked
             | Route::HostedOnly
             | Route::Changes => RESPONSE_BUDGET_BYTES,
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
@@ -184,6 +187,7 @@ impl Route {
             | Route::Tree
             | Route::States
             | Route::Departures
+            | Route::Linked
             | Route::Move
             | Route::Copies
             | Route::HostedOnly

@@ -102,6 +102,25 @@ pub(crate) async fn hosted_only(
     Ok(response::json(StatusCode::OK, &found))
 }
 
+/// Returns the requested nodes that have a share link of their own.
+pub(crate) async fn linked(
+    service: Arc<Service>,
+    head: &request::Parts,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
+    let mut nodes = read_nodes(head, body).await?;
+
+    let (services, project) = (service.services().clone(), service.number);
+    let find = move || -> Result<WireNodeIds> {
+        let linked = services.readers().linked(project, &nodes)?;
+        nodes.retain(|node| linked.contains(node));
+        let nodes = nodes.iter().map(NodeId::to_string).collect();
+        Ok(WireNodeIds { nodes })
+    };
+    let found = service.queue.call(find).await?;
+    Ok(response::json(StatusCode::OK, &found))
+}
+
 pub(crate) async fn read_nodes(
     head: &request::Parts,
     body: Incoming,

@@ -12,7 +12,7 @@ use larder_core::{
     ChunkId, Cursor, DrivePath, Error, FailedStep, KeepHosted, Location, Name, NodeId,
     NodeWithXattrs, OutboxEntry, Result,
 };
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// A callback that receives the index and data of each requested chunk. The data is `None` if the
@@ -217,6 +217,14 @@ pub trait Origin: Send + Sync {
         let departure = self.departures(&[node])?.remove(&node);
         Ok(departure.map(|departure| departure.place))
     }
+
+    /// Returns those of `nodes` that have a working share link of their own, through which visitors
+    /// can read. Such a folder has more readers than the folder next to it. Takes one request per
+    /// [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) nodes.
+    ///
+    /// # Errors
+    /// `NotFound` if the project does not exist.
+    fn linked(&self, nodes: &[NodeId]) -> Result<HashSet<NodeId>>;
 
     /// Moves a file or folder to another project, and returns its node there.
     ///

@@ -8,6 +8,7 @@ use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, RemoteProject, RulesRecord,
     StatePage, TreePage,
 };
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ impl Origin for SlowLine {
         states(names: &[Location], nodes: &[NodeId]) -> Result<StatePage>;
         lookup(folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
         chunks(file: NodeId, ids: &[ChunkId], cancel: &Cancel, on: ChunkCallback<'_>) -> Result<()>;
+        linked(nodes: &[NodeId]) -> Result<HashSet<NodeId>>;
         received_counter() -> u64;
         changes(after: &Cursor, limit: usize) -> Result<FeedPage>;
         missing(ids: &[ChunkId]) -> Result<Vec<ChunkId>>;

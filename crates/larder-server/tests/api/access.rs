@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 33] = [
+const EXPECTED: [(&str, RequestBody, Row); 34] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -68,6 +68,11 @@ const EXPECTED: [(&str, RequestBody, Row); 33] = [
     ),
     (
         "POST /projects/PROJECT/moved",
+        RequestBody::Json(r#"{"nodes":["1"]}"#),
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/linked",
         RequestBody::Json(r#"{"nodes":["1"]}"#),
         READ,
     ),

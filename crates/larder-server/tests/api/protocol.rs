@@ -288,6 +288,7 @@ fn a_device_ignores_fields_that_a_later_server_adds() {
             "lookup" => decode::<WireResolvedPath>(body),
             "states" => decode::<WireStatePage>(body),
             "moved" => decode::<WireDepartures>(body),
+            "linked" => decode::<larder_device_proto::WireNodeIds>(body),
             "changes" => decode::<WireChanges>(body),
             "news" => decode::<WireDeviceNews>(body),
             "check" => decode::<WireCheckResponse>(body),

@@ -443,11 +443,12 @@ impl Mirror {
     ) -> Result<()> {
         match step {
             OutboxStep::Create { at, node } if !remote.exists(node.node.id) => {
-                // A purged folder comes back as itself. The folder that has taken its name may be
-                // shared with people who could never see the old one.
+                // A purged folder comes back as itself, because the folder that has taken its name
+                // is unrelated. A link to the server's folder must not show the new folder's files.
                 if node.generation() == 0
                     && let Some(folder) =
                         equivalent::mergeable_folder(&self.store, &at, &node, remote)?
+                    && self.origin.linked(&[folder.node.id])?.is_empty()
                 {
                     replacement.merged = Some((node.node.id, Box::new(folder)));
                     return Ok(());

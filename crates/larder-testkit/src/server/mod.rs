@@ -16,7 +16,7 @@ use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, Unlink, m
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -60,11 +60,15 @@ pub struct Server {
     pub damaged_folder: Mutex<Option<NodeId>>,
     /// Nodes that another client has locked.
     pub locked: Mutex<Vec<NodeId>>,
+    /// Nodes that have a share link.
+    pub linked: Mutex<Vec<NodeId>>,
     /// Decides which requests fail. If `None`, no request fails.
     pub fault: Mutex<Option<Fault>>,
     /// If set, name lookups and listings fail, and requests for ID ranges are told to retry in an
     /// hour.
     pub is_unreachable: AtomicBool,
+    /// If set, requests for rules fail, and with them the scans of published folders.
+    pub are_rules_unreachable: AtomicBool,
     /// The feed rejects this cursor as too old.
     pub expired_cursor: Mutex<Option<Cursor>>,
     /// The feed rejects this cursor as a server that was restored from an older backup does.
@@ -107,8 +111,10 @@ impl Server {
             after_listing: Mutex::default(),
             after_push: Mutex::default(),
             locked: Mutex::default(),
+            linked: Mutex::default(),
             fault: Mutex::default(),
             is_unreachable: AtomicBool::new(false),
+            are_rules_unreachable: AtomicBool::new(false),
             expired_cursor: Mutex::default(),
             lost_cursor: Mutex::default(),
             ranges: AtomicU32::new(0),
@@ -354,6 +360,12 @@ impl Origin for Server {
         Ok(departures)
     }
 
+    fn linked(&self, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
+        let linked = self.linked.lock();
+        let found = nodes.iter().filter(|node| linked.contains(node));
+        Ok(found.copied().collect())
+    }
+
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
         self.check_reachable()?;
         self.check(Request::Names)?;
@@ -564,6 +576,9 @@ impl Origin for Server {
     }
 
     fn rules(&self, _: Option<&str>) -> Result<RulesRecord> {
+        if self.are_rules_unreachable.load(Ordering::Relaxed) {
+            return Err(Error::unavailable("the server"));
+        }
         Ok(RulesRecord::default())
     }
 

@@ -49,6 +49,32 @@ fn a_draft_in_a_merged_folder_keeps_its_name() {
 }
 
 #[test]
+fn a_new_folder_is_not_merged_into_one_with_a_link() -> larder_core::Result<()> {
+    for (is_outer_shared, private) in [
+        (true, "/trip (conflict)/day/passport"),
+        (false, "/trip/day (conflict)/passport"),
+    ] {
+        let server = Server::new();
+        let trip = server.create(ROOT, "trip", NodeKind::Folder);
+        let day = server.create(trip, "day", NodeKind::Folder);
+        let shared = if is_outer_shared { trip } else { day };
+        server.linked.lock().push(shared);
+
+        let device = Device::new(&server);
+        let own_trip = device.create_node(ROOT, "trip", None)?;
+        let own_day = device.create_node(own_trip, "day", None)?;
+        device.create_node(own_day, "passport", Some(1))?;
+        device.settle();
+
+        assert!(server.catalog.list(day, None, 9)?.is_empty());
+        assert!(names(&server.catalog).iter().any(|path| path == private));
+        assert_eq!(names(&device.mirror), names(&server.catalog));
+        assert_eq!(device.mirror.conflicts()?.len(), 1);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_recovery_folder_can_be_listed_before_it_is_sent() {
     let server = Server::new();
     let device = Device::new(&server);

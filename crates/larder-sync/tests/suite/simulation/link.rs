@@ -13,7 +13,7 @@ use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
 use larder_testkit::{Random, Server};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -191,6 +191,10 @@ impl Origin for Link {
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
         self.call(|| self.server.entries(folder, after, limit))
+    }
+
+    fn linked(&self, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
+        self.call(|| self.server.linked(nodes))
     }
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
