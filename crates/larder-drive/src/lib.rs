@@ -88,6 +88,7 @@ pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favorites::Favorites;
 pub use drive::folder_size::FolderSize;
 pub use drive::hashes::{Hashes, store_hash_op};
+pub use drive::hidden_files::HiddenFiles;
 pub use drive::hosted::{AvailabilityEstimator, ChunkFinder, HostedContents};
 pub use drive::losses::{LossObserver, Losses};
 pub use drive::media::months::{Month, MonthCounts};
@@ -111,10 +112,10 @@ pub use drive::upload::{
 pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
-pub use history::{
-    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage,
-    Problem, Problems, RestorePoint, Restored, Thinning, UndoAction, UndoReport, UndoneChange,
-    VersionEntry, is_temporary_name,
+pub use history::{IGNORED_XATTR, 
+    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, HasLink, History, Moment,
+    PastPage, Problem, Problems, RestorePoint, Restored, Thinning, UndoAction, UndoReport,
+    UndoneChange, VersionEntry, is_temporary_name,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};
@@ -127,7 +128,8 @@ pub use mount::{
 };
 pub use names::{is_clutter, is_trash_name};
 pub use project_move::{
-    MoveEnd, MoveRequest, MoveRoute, MoveTarget, Moved, PreparedMove, ProjectMove,
+    HistoryCounts, HistoryMove, MoveEnd, MoveRequest, MoveRoute, MoveTarget, Moved, MovedFiles,
+    PreparedMove, ProjectMove, Reversal, adopt_returned,
 };
 pub use reachability::{is_in_tree, is_purged, is_within};
 pub use runs::RunWriter;

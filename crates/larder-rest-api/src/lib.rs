@@ -471,6 +471,7 @@ impl RestCall {
         drive: &Drive,
         actor: Actor,
         mount_user: Option<MountUser<'_>>,
+        has_link: &larder_drive::HasLink<'_>,
     ) -> larder_core::Result<Value> {
         let (uri, body) = self.encode()?;
         let endpoint = lookup::find(&self.method, uri.path())?.endpoint;
@@ -495,6 +496,7 @@ impl RestCall {
             actor,
             member: None,
             mount_user,
+            has_link: Box::new(has_link),
         })?
         .value()
     }

@@ -47,7 +47,9 @@ pub fn handle_mount_request(
     let response =
         parse_request(request).and_then(|request| match request {
             ControlRequest::RestOnDrive { call } => {
-                call.run_on_drive(drive, actor::server(), Some(MountUser { node, may_read }))
+                // Such a user may not restore into an existing folder, whatever links it has.
+                let user = MountUser { node, may_read };
+                call.run_on_drive(drive, actor::server(), Some(user), &|_| Ok(true))
             }
             _ => Err(Error::denied("only the drive's owner can do that")
                 .with_hint("run this with `sudo`")),

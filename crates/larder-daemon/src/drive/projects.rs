@@ -52,6 +52,20 @@ impl<'a> OpenProject<'a> {
     pub fn remote_session(&self) -> Option<&RemoteSession> {
         self.session.as_deref()
     }
+
+    /// Returns true if `node` has a share link of its own. A device asks its server.
+    ///
+    /// # Errors
+    /// Errors from the server or the store.
+    pub fn has_link(&self, node: larder_core::NodeId) -> Result<bool> {
+        let linked = if let Some(session) = &self.session {
+            session.origin().linked(&[node])?
+        } else {
+            let services = self.opened.services()?;
+            services.readers().linked(self.number, &[node])?
+        };
+        Ok(linked.contains(&node))
+    }
 }
 
 impl OpenDrive {

@@ -7,7 +7,7 @@
 
 use super::carried;
 use super::name_check::NameCheck;
-use super::removed_folders::{mark_op, marked};
+use super::removed_folders::{mark_op, marked, removal_times_op};
 use larder_core::{Error, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Commit, DirEntry, Expect, Op};
@@ -26,6 +26,9 @@ pub(super) struct FolderMove<'a> {
     vacated: HashSet<Location>,
     /// The folder whose hidden entries the moved folder takes over.
     replaced: (Location, NodeId),
+    /// The folders that gain hidden entries. Their share links end, because the user has never seen
+    /// those entries there.
+    widened: Vec<NodeId>,
 }
 
 impl<'a> FolderMove<'a> {
@@ -36,6 +39,7 @@ impl<'a> FolderMove<'a> {
             stand_ins: HashMap::new(),
             vacated: HashSet::new(),
             replaced,
+            widened: Vec::new(),
         }
     }
 
@@ -106,7 +110,10 @@ impl<'a> FolderMove<'a> {
     }
 
     /// Replaces the operation at the start of `commit`.
-    pub(super) fn apply_to(self, commit: &mut Commit) {
+    pub(super) fn apply_to(mut self, commit: &mut Commit) {
+        for folder in self.widened {
+            self.ops.push(removal_times_op(folder, &[commit.at]));
+        }
         commit.ops.splice(..1, self.ops);
 
         // To the caller, the name of a removed folder has looked free.
@@ -197,6 +204,10 @@ impl<'a> FolderMove<'a> {
         while let Some((target, source)) = pairs.pop() {
             for entry in self.names.entries(target) {
                 let entry = entry?;
+                if self.widened.last() != Some(&source) {
+                    self.widened.push(source);
+                }
+
                 let occupant = if self.vacated.contains(&(source, entry.name.clone())) {
                     None
                 } else {

@@ -67,7 +67,7 @@ fn removal_times(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<Timestamp>
     Ok(times.map(Timestamp).collect())
 }
 
-fn removal_times_op(folder: NodeId, times: &[Timestamp]) -> Op {
+pub(super) fn removal_times_op(folder: NodeId, times: &[Timestamp]) -> Op {
     let value: Vec<u8> = times.iter().flat_map(|time| time.0.to_be_bytes()).collect();
     Op::SetXattr {
         node: folder,

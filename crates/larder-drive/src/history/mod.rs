@@ -7,10 +7,12 @@
 //!   states are held in memory.
 //! - `deleted` lists deleted entries, and `past` lists folders as of an earlier time.
 //! - `saves` recognizes the deletions that are only a step of saving a file.
+//! - `writers` finds out who has written a file.
 //! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and
 //!   `rollback` returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `returning` gives a file that comes back its share links and stars.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
+//! - `ignored` purges published files that their device has begun to ignore.
 //! - `thinning` removes most versions of a busy file when the disk is nearly full.
 //! - `undo` takes back the changes of one user or device.
 //! - `view` opens an earlier time as a read-only drive.
@@ -24,6 +26,7 @@ mod batches;
 mod bulk;
 mod deleted;
 mod filter;
+mod ignored;
 mod moves;
 mod past;
 mod path_nodes;
@@ -37,10 +40,12 @@ mod thinning;
 mod tree;
 mod undo;
 mod view;
+mod writers;
 
 pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
 pub use filter::{ChangeFilter, DeletionMatch};
+pub use ignored::IGNORED_XATTR;
 pub use past::{Moment, PastPage};
 pub use problems::{Problem, Problems};
 pub use restore::Restored;
@@ -48,6 +53,7 @@ pub use saves::is_temporary_name;
 pub use states::RestorePoint;
 pub use thinning::Thinning;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
+pub(crate) use writers::FileHistory;
 
 use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
@@ -68,6 +74,8 @@ pub struct VersionEntry {
     pub node: Node,
     /// The start of the state: the time of the commit.
     pub since: Timestamp,
+    /// When the content replaced the node's previous content; `None` if the history has none.
+    pub written_at: Option<Timestamp>,
     /// The end of the state; `None` for the current one.
     pub until: Option<Timestamp>,
     /// True if the state ended with a deletion.
@@ -89,26 +97,39 @@ impl VersionEntry {
 /// The earlier versions and the deleted nodes of a drive.
 #[derive(Clone, Copy)]
 pub struct History<'a> {
+    drive: &'a Drive,
     tree: &'a Tree,
     commits: &'a Commits,
     retention: &'a Retention,
     /// A time since which the history is known to be complete, because an open view protects it.
     complete_since: Option<Timestamp>,
+    has_link: &'a HasLink<'a>,
 }
+
+/// Returns true if a folder has a share link of its own. A drive does not know its links.
+pub type HasLink<'a> = dyn Fn(NodeId) -> Result<bool> + Sync + 'a;
 
 impl Drive {
     /// Returns the drive's history of earlier versions and deleted nodes.
     pub fn history(&self) -> History<'_> {
         History {
+            drive: self,
             tree: self.tree(),
             commits: self.commits(),
             retention: self.retention(),
             complete_since: None,
+            has_link: &|_| Ok(false),
         }
     }
 }
 
 impl<'a> History<'a> {
+    /// Keeps restores from merging the files of an earlier folder into a folder that has a link.
+    #[must_use]
+    pub fn with_links(self, has_link: &'a HasLink<'a>) -> Self {
+        Self { has_link, ..self }
+    }
+
     fn catalog(&self) -> &'a dyn Catalog {
         &**self.tree.catalog()
     }
@@ -399,10 +420,11 @@ impl<'a> History<'a> {
 
         // Skip the versions that were replaced before the node got the path.
         let predates = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_after(old));
-        let contents = versions(self.catalog(), node.id);
-        let mut contents = contents
-            .filter(|old| !old.as_ref().is_ok_and(predates))
-            .peekable();
+        let mut contents = versions(self.catalog(), node.id).peekable();
+        let mut written_at = None;
+        while let Some(skipped) = contents.next_if(|old| old.as_ref().is_ok_and(predates)) {
+            written_at = Some(skipped?.ended_at);
+        }
         let first = if let Some(Ok(old)) = contents.peek() {
             &old.node
         } else {
@@ -418,6 +440,10 @@ impl<'a> History<'a> {
         let mut is_last_thinned = false;
         for old in contents {
             let old = old?;
+            if predates(&old) {
+                written_at = Some(old.ended_at);
+                continue;
+            }
             let is_empty = old.node.size_bytes() == 0;
             if let Some(until) = at_path.until
                 && (old.ended_at > until || (is_empty && old.ended_at == until))
@@ -432,17 +458,20 @@ impl<'a> History<'a> {
                 number: 0,
                 node: old.node,
                 since,
+                written_at,
                 until: Some(until),
                 deleted: false,
                 is_thinned: old.is_thinned,
                 thinned_before: 0,
             })?;
             since = since.max(until);
+            written_at = Some(until);
         }
         visit(VersionEntry {
             number: 0,
             node: last,
             since,
+            written_at,
             until: at_path.until,
             deleted: at_path.deleted,
             is_thinned: is_last_thinned,

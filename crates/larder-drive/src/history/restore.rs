@@ -277,6 +277,7 @@ impl History<'_> {
             number: 0,
             node,
             since: deletion.at,
+            written_at: None,
             until: Some(deletion.at),
             deleted: true,
             is_thinned: false,
@@ -618,6 +619,8 @@ impl History<'_> {
                         format!("{path} was moved to {new_path}: move it back from there");
                     return Err(Error::exists(message));
                 }
+                // The folder itself returns to its path, so that its share links work again.
+                None if to.is_none() && state.deleted => (END_OF_HISTORY, Origin::Undeleted),
                 // The folder is inside a deleted folder. Leave it there, and copy its newest state.
                 None => (END_OF_HISTORY, Origin::Copy),
             },

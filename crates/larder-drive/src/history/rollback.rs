@@ -110,10 +110,7 @@ impl TreeRestore<'_> {
 impl Rollback<'_, '_> {
     fn compare_folder(&mut self, folder: &FolderPair) -> Result<()> {
         let history = self.restore.history;
-        if folder.origin == Origin::Existing && self.exposes_private_files(folder)? {
-            let error = Error::denied(
-                "the folder was private, but the folder that has its path now is not",
-            );
+        if let Err(error) = self.check_readers(folder) {
             let path = folder.path.clone();
             return self.restore.outcome.problems.add(path, error);
         }
@@ -215,12 +212,29 @@ impl Rollback<'_, '_> {
         Ok(())
     }
 
+    /// Checks that the files of the past folder gain no readers if a different folder has its path
+    /// now.
+    fn check_readers(&self, folder: &FolderPair) -> Result<()> {
+        if folder.origin != Origin::Existing || folder.past == folder.target {
+            return Ok(());
+        }
+        if self.exposes_private_files(folder)? {
+            return Err(Error::denied(
+                "the folder was private, but the folder that has its path now is not",
+            ));
+        }
+        if (self.restore.history.has_link)(folder.target)? {
+            return Err(Error::denied(
+                "another folder has this path now, and its share link would show the earlier \
+                 files: restore them to another path",
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns true if other users of the machine could not enter the past folder, but could read
     /// its files in the different folder that has its path now.
     fn exposes_private_files(&self, folder: &FolderPair) -> Result<bool> {
-        if folder.past == folder.target {
-            return Ok(false);
-        }
         let catalog = self.restore.history.catalog();
         let past = catalog.node(folder.past)?;
         let present = catalog.node(folder.target)?;

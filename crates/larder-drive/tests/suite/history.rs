@@ -311,6 +311,46 @@ fn a_deleted_folder_is_found_under_a_reused_name() {
 }
 
 #[test]
+fn a_folder_returns_itself_into_a_parent_that_was_created_again() {
+    let f = Fixture::new();
+    f.mkdir("/d");
+    let shared = f.mkdir("/d/shared");
+    f.put("/d/shared/a", "one");
+    f.unlink("/d", Unlink::Tree);
+    f.mkdir("/d");
+
+    let restored = f.restore("/d/shared", RestorePoint::Latest, None);
+    assert_eq!(restored.expect("the folder is restored").node.id, shared);
+    assert_eq!(f.tree()["/d/shared/a"].as_deref(), Some("one"));
+}
+
+#[test]
+fn a_rollback_puts_no_files_into_another_folder_that_has_a_link() {
+    let f = Fixture::new();
+    let same = f.mkdir("/same");
+    f.mkdir("/trip");
+    f.put("/same/a", "shared");
+    f.put("/trip/passport", "private");
+    f.advance_secs(1);
+    let then = RestorePoint::At(f.drive.now());
+    f.rm("/same/a");
+    f.rm("/trip");
+    let other = f.mkdir("/trip");
+
+    f.advance_secs(1);
+    let has_link = |folder| Ok([same, other].contains(&folder));
+    let history = f.drive.history().with_links(&has_link);
+    let restored = history.restore(&f.actor, &path("/"), then, None);
+    let problems = restored.expect("the rest is restored").problems.listed;
+    let paths = problems.iter().map(|problem| problem.path.to_string());
+    assert_eq!(Vec::from_iter(paths), ["/trip"]);
+    assert_eq!(
+        f.tree().keys().collect::<Vec<_>>(),
+        ["/same", "/same/a", "/trip"]
+    );
+}
+
+#[test]
 fn a_moved_folder_is_found_by_its_old_path() {
     let f = Fixture::new();
     f.mkdir("/e");

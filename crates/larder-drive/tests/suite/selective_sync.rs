@@ -383,6 +383,10 @@ fn replacing_a_folder_keeps_the_excluded_files_of_both_at_their_paths() {
     rename("a", "b", RenameFlags::Replace).expect("the folder is replaced");
     assert_eq!(f.paths(&f.filtered), ["/b", "/b/y", "/c"]);
     assert_eq!(excluded(), ids);
+
+    // A link to `a` must not show `b/x.iso`, which the user has never seen in that folder.
+    let links_ended_at = larder_drive::removal_time(f.unfiltered.catalog(), f.id("b"));
+    assert!(links_ended_at.expect("the catalog is readable").is_some());
 }
 
 #[test]

@@ -31,6 +31,7 @@ pub(crate) struct DriveCall<'a> {
     /// The local user, if the call came through a mount. Any handler that such a user can reach
     /// must call the permission checks that `MountUser` provides.
     pub(crate) mount_user: Option<MountUser<'a>>,
+    pub(crate) has_link: Box<larder_drive::HasLink<'a>>,
 }
 
 impl<'a> DriveCall<'a> {
@@ -40,6 +41,7 @@ impl<'a> DriveCall<'a> {
         handle: &'a ProjectHandle,
     ) -> Result<Self, Failure> {
         let caller = call.require_caller()?;
+        let (readers, project) = (call.services.readers(), handle.number);
         Ok(Self {
             uri: &call.uri,
             body: &call.body,
@@ -47,6 +49,7 @@ impl<'a> DriveCall<'a> {
             actor: super::actor(handle, caller),
             member: Some((&call.services, handle, caller)),
             mount_user: None,
+            has_link: Box::new(move |folder| Ok(!readers.linked(project, &[folder])?.is_empty())),
         })
     }
 

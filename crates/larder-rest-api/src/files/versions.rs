@@ -54,7 +54,7 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
             deleted,
             thinned_before: state.thinned_before,
             now_at: current_path,
-            by: change_author(drive.history().author_at(state.since)?),
+            by: change_author(drive.history().version_author(&state)?),
         })
     };
     call.page_request(&path_text)?.single_read().fill(
@@ -164,9 +164,12 @@ impl RestoreRequest {
             None => self.point,
         };
         respond(call, || {
-            call.drive
-                .history()
-                .restore(&call.actor, &self.path, point, self.to.as_ref())
+            call.drive.history().with_links(&*call.has_link).restore(
+                &call.actor,
+                &self.path,
+                point,
+                self.to.as_ref(),
+            )
         })
     }
 }

@@ -31,7 +31,7 @@ fn call(
             may_read: &may_read,
         }
     });
-    call.run_on_drive(drive, actor(), user)
+    call.run_on_drive(drive, actor(), user, &|_| Ok(false))
         .map_err(|error| error.kind())
 }
 
