@@ -7,7 +7,7 @@ use larder_core::{ChunkId, DrivePath, Error, Result};
 use larder_policy::folder_sync::MaxDelete;
 use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_policy::{Direction, Retry};
-use larder_sync::folder::{ScanSchedule, Wakeup};
+use larder_sync::folder::{IGNORE_MEMORY_DIR, ScanSchedule, Wakeup};
 use larder_sync::{PublishSettings, PublishStatus};
 use larder_system::random;
 use std::sync::Arc;
@@ -42,19 +42,6 @@ pub(super) fn run(
 ) -> Result<()> {
     let folder = &runner.folder;
     env.check_location(&folder.local)?;
-    // The root of an ext4 disk has this folder, which only root can read.
-    let lost_and_found = folder.local.join("lost+found");
-    let settings = PublishSettings {
-        dir: folder.local.clone(),
-        own_files: env.own_files(folder).with([lost_and_found]),
-        folder: DrivePath::parse(folder.remote.as_str())?,
-        keep: options.keep,
-        login_hash: login_hash(env)?,
-        max_delete: MaxDelete {
-            percent: options.max_delete,
-        },
-    };
-    let first_login = settings.login_hash;
 
     let mirrors = env.mirrors.upgrade().ok_or_else(stopped_error)?;
     let mirror = OpenMirror {
@@ -65,6 +52,23 @@ pub(super) fn run(
     let origin = session.http().clone();
     let interrupt: Arc<Interrupt> = Arc::new(move || origin.client().shut_down());
     runner.on_stop(&interrupt);
+
+    // The root of an ext4 disk has this folder, which only root can read.
+    let lost_and_found = folder.local.join("lost+found");
+    let memory_name = format!("{}.json", session.number.0);
+    let settings = PublishSettings {
+        dir: folder.local.clone(),
+        own_files: env.own_files(folder).with([lost_and_found]),
+        with_owner_only: options.with_owner_only,
+        ignore_memory: env.data.join(IGNORE_MEMORY_DIR).join(memory_name),
+        folder: DrivePath::parse(folder.remote.as_str())?,
+        keep: options.keep,
+        login_hash: login_hash(env)?,
+        max_delete: MaxDelete {
+            percent: options.max_delete,
+        },
+    };
+    let first_login = settings.login_hash;
 
     let handle = runner.clone();
     let on_progress = move || handle.record_progress();
@@ -88,7 +92,7 @@ pub(super) fn run(
         }
 
         let scanned = schedule.scan(|changed| {
-            check_writable(session)?;
+            check_writable(session).inspect_err(|_| scanner.request_full_scan())?;
             scanner.scan(&changed)
         });
         if options.max_delete.is_some() && !scanned.as_ref().is_err_and(Error::is_transient) {
@@ -103,7 +107,6 @@ pub(super) fn run(
             }
             Err(error) => {
                 runner.end_run(Outcome::from(&error));
-                schedule.request_full_scan();
                 schedule.wait(retry.next_delay(random::jitter()));
             }
         }
@@ -113,6 +116,9 @@ pub(super) fn run(
 
 /// Returns the state of the folder once the changes that the scan has found have been sent.
 fn outcome_of_scan(status: PublishStatus) -> Outcome {
+    if let Some(reason) = status.warning {
+        return Outcome::Failed(Failure { reason, hint: None });
+    }
     let Some(reason) = status.skip_reason else {
         return Outcome::UpToDate;
     };

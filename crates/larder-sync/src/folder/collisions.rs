@@ -1,8 +1,9 @@
-//! Keeps two different folders apart when a move has given them the same path.
+//! Keeps two different folders apart when a move has given them the same path, or when the server's
+//! folder has a share link.
 //!
-//! Merging the folders would upload local files into a folder that the user never chose, and that
-//! may have a share link. The local folder therefore gives up the path. Later rounds move the
-//! folder to its node's new path, if there is one, so swaps and chains need no special handling.
+//! Merging the folders would upload local files into a folder that the user never chose. The local
+//! folder therefore gives up the path. Later rounds move the folder to its node's new path, if
+//! there is one, so swaps and chains need no special handling.
 
 use super::conflicts::relocate_git_copies;
 use super::displaced::{original_path, parking_path};
@@ -11,27 +12,59 @@ use super::filter::Filter;
 use super::root::LocalRoot;
 use super::summary::display_path;
 use larder_core::{Error, NodeId, Result};
+use larder_device_proto::Origin;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, below, parent};
 use larder_policy::folder_sync::{
-    CommonState, ItemContent, Rows, SideState, SyncAction, SyncPlan, TreePath, conflict_copy_path,
+    CommonState, ItemContent, ItemId, Rows, SideState, SyncAction, SyncPlan, TreePath,
+    conflict_copy_path,
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind::NotFound;
 
-/// Returns the actions that move local folders out of the way. `label` names conflict copies.
+/// Local folders, each with the node that it was synced with before the journal forgot both.
+pub(super) type KnownFolders = HashSet<(ItemId, NodeId)>;
+
+/// Returns the server's folders that have a share link, and that would gain items from a different
+/// local folder with the same path. Asks the server only if two such folders meet.
+pub(super) fn linked_folders(
+    origin: &dyn Origin,
+    rows: &Rows,
+    known: &KnownFolders,
+) -> Result<HashSet<NodeId>> {
+    let mut nodes = Vec::new();
+    for (path, row) in rows {
+        let (Some(local), SideState::Present(remote)) = (row.local_change_token(), &row.remote)
+        else {
+            continue;
+        };
+        let node = NodeId(remote.id.number);
+        let is_synced = |base: &CommonState| base.remote.id.number == node.0;
+        if !row.base.as_ref().is_some_and(is_synced)
+            && !known.contains(&(local.id, node))
+            && would_upload(rows, path)
+        {
+            nodes.push(node);
+        }
+    }
+    origin.linked(&nodes)
+}
+
+/// Returns the actions that move local folders out of the way. `linked` is the result of
+/// [`linked_folders`], and `label` names conflict copies.
 ///
 /// # Errors
 /// `Exists` if a folder has unsent changes, but cannot move without exposing excluded items.
 pub(super) fn separate_folders(
     rows: &Rows,
     synced: &BTreeMap<TreePath, CommonState>,
+    linked: &HashSet<NodeId>,
     filter: &Filter,
     root: &LocalRoot,
     label: &str,
 ) -> Result<Vec<SyncAction>> {
     let mut plan = SyncPlan::default();
-    for path in colliding_paths(rows, synced) {
+    for path in colliding_paths(rows, synced, linked) {
         let row = &rows[path];
         if let (Some(base), Some(local)) = (&row.base, row.local_change_token())
             && base.remote.content.is_folder()
@@ -99,6 +132,7 @@ pub(super) fn check_separated(rows: &Rows, actions: &[SyncAction], root: &LocalR
 fn colliding_paths<'a>(
     rows: &'a Rows,
     synced: &BTreeMap<TreePath, CommonState>,
+    linked: &HashSet<NodeId>,
 ) -> Vec<&'a TreePath> {
     let mut synced_nodes = HashSet::new();
     let mut nodes_by_local_id = HashMap::new();
@@ -141,10 +175,12 @@ fn colliding_paths<'a>(
         }
 
         let has_remote_moved = synced_nodes.contains(&node);
+        let is_linked = linked.contains(&NodeId(node));
         let must_move = match (&row.base, nodes_by_local_id.get(&local.id)) {
             // The local folder has stayed, and its node has been moved or deleted.
             (Some(base), _) if base.local.id == local.id => {
-                live_nodes.contains(&base.remote.id.number)
+                is_linked
+                    || live_nodes.contains(&base.remote.id.number)
                     || (has_remote_moved && would_upload(rows, path))
             }
             // Both sides have made the same move.
@@ -156,8 +192,8 @@ fn colliding_paths<'a>(
             (None, _) if has_only_synced_items(rows, path) => false,
             // The local folder has been moved here.
             (_, Some(_)) => would_upload(rows, path),
-            // The local folder is new. Two new folders are merged.
-            (_, None) => has_remote_moved && would_upload(rows, path),
+            // The local folder is new. Two new folders are merged if they have the same readers.
+            (_, None) => is_linked || (has_remote_moved && would_upload(rows, path)),
         };
         if must_move {
             moving.insert(path);

@@ -8,7 +8,7 @@ use super::entry::is_known_id;
 use super::filter::Filter;
 use super::in_use::separates_journal;
 use super::root::LocalRoot;
-use super::scanner::{Arrivals, is_rename, parked_name};
+use super::scanner::{Absences, Arrivals, is_rename, parked_name};
 use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, below, is_below, join, name, parent, rebase};
@@ -52,11 +52,13 @@ pub(super) fn is_parked_name(to: &Name, from: &Name, node: NodeId) -> bool {
 
 impl Displaced {
     /// Finds the folders that were replaced, and the files that were renamed and replaced. If the
-    /// old file is gone or has a backup name, the new file is its next version, as in a mount.
+    /// old file is gone or has a backup name, the new file is its next version, as in a mount,
+    /// unless the name was absent for too long.
     pub(super) fn find(
         rows: &Rows,
         synced: &BTreeMap<TreePath, CommonState>,
         root: &LocalRoot,
+        absences: &Absences,
     ) -> Self {
         let arrivals = local_arrivals(rows);
         let copied_moves = CopiedMoves::find(rows);
@@ -74,6 +76,15 @@ impl Displaced {
             if row.has_lost_id() && copied_moves.has_left(path, rows, synced) {
                 let moved_to = copied_moves.0.get(path).map(|to| to.to_vec());
                 displaced.insert(path.clone(), moved_to);
+                continue;
+            }
+            // If someone else has edited the old file, the new one becomes a conflict copy anyway.
+            if absences.has_lasted(NodeId(remote.id.number), &base.local)
+                && remote.content == base.remote.content
+                && matches!(&row.local, SideState::Present(item) if !item.content.is_folder())
+                && (!is_known_id(base.local.id) || base.local.id != row.change_token.id)
+            {
+                displaced.insert(path.clone(), arrivals.path_of(base.local.id).cloned());
                 continue;
             }
             if !root.is_other_item(base.local.id, row.change_token.id) {

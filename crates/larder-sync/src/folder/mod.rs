@@ -7,7 +7,9 @@
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
 //!   `collisions` keeps different folders with the same path apart. `selection` applies the
-//!   device's rules.
+//!   device's rules, and `ignore_files` tracks the ignore files.
+//! - `missing` and `returned` decide whether an item that reappears keeps its share links, and
+//!   `unsent` finds the changes that a new link would miss.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics. `background` transfers large files between rounds.
 //!   `transfers` lists the planned copies and applies pauses, and `uplink` sends chunks.
@@ -19,7 +21,8 @@
 //!   `names` handles name collisions on case-insensitive or normalizing file systems.
 //! - `scanner` reads local folders for `scan` and `tree`, and schedules the scans.
 //! - `tree` lists published folders, and `upload` copies files to the server once, for
-//!   `larder copy`. `originals` verifies and deletes the local files of a move.
+//!   `larder copy`. `originals` verifies and deletes the local files of a move, and
+//!   `upload_filter` applies the ignore files to a copy.
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
@@ -31,10 +34,12 @@ mod databases;
 mod displaced;
 mod entry;
 pub(crate) mod filter;
+pub(crate) mod ignore_files;
 mod in_use;
 mod journal;
 mod location;
 mod marker;
+mod missing;
 mod moved_out;
 mod names;
 mod originals;
@@ -44,6 +49,7 @@ mod preview;
 mod published;
 mod receive;
 mod remote;
+mod returned;
 mod root;
 mod round;
 mod run;
@@ -58,13 +64,16 @@ mod times;
 mod transfers;
 mod trash;
 pub(crate) mod tree;
+mod unsent;
 mod uplink;
 mod upload;
+mod upload_filter;
 mod writer;
 
 pub use conflicts::{
     FolderConflict, FolderConflictKind, conflict_records, folder_conflict_at, folder_conflicts,
 };
+pub use ignore_files::IGNORE_MEMORY_DIR;
 pub use journal::{JournalOwner, has_journal, is_syncing};
 pub use location::{LOCATION_FILE, PairLocation};
 pub use own_files::OwnFiles;
@@ -76,4 +85,5 @@ pub use run::FolderSync;
 pub use scanner::{ScanIntervals, ScanSchedule, Wakeup};
 pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;
+pub use unsent::{UnsentAt, find_unsent};
 pub use upload::{Upload, UploadDeps, UploadEvent};

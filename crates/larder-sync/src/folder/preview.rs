@@ -1,6 +1,6 @@
 //! A dry run of folder sync, which plays the rounds of a run in memory.
 
-use super::collisions::separate_folders;
+use super::collisions::{KnownFolders, linked_folders, separate_folders};
 use super::conflicts::relocate_git_copies;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
@@ -58,7 +58,7 @@ impl FolderSync {
     fn dry_run(&self, root: &LocalRoot) -> Result<(Preview, FileCopies)> {
         let start_over = false;
         let (paths, mut folder) = self.deps.locate(&self.journal.lock(), start_over)?;
-        let filter = Filter::load(&self.deps, &self.settings, root, &paths)?;
+        let filter = Filter::load(&self.deps, &self.settings, root, &paths, &self.ignore_files)?;
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
 
@@ -130,7 +130,8 @@ impl FolderSync {
         for _ in 0..MAX_ROUNDS {
             let mut rows = simulation.rows();
             let synced = simulation.common_states();
-            let parking = Displaced::find(&rows, synced, root).parking_actions(&rows, synced)?;
+            let displaced = Displaced::find(&rows, synced, root, &self.absences.lock());
+            let parking = displaced.parking_actions(&rows, synced)?;
             for action in &parking {
                 simulation.apply(action);
                 if let SyncAction::Rename { from, to, .. } = action {
@@ -142,7 +143,9 @@ impl FolderSync {
             }
 
             let synced = simulation.common_states();
-            let mut actions = separate_folders(&rows, synced, filter, root, &options.label)?;
+            let linked = linked_folders(&*self.deps.origin, &rows, &KnownFolders::new())?;
+            let mut actions =
+                separate_folders(&rows, synced, &linked, filter, root, &options.label)?;
             if actions.is_empty() {
                 actions = plan_renames(&rows, synced, filter, root);
             }
@@ -192,6 +195,7 @@ impl FolderSync {
         }
 
         warnings.extend(filter.warning());
+        warnings.extend(self.ignore_files.warnings(root));
         let preview = Preview {
             plan: steps,
             warnings,

@@ -6,6 +6,7 @@ use super::in_use::Databases;
 use super::journal::{Journal, JournalRecord};
 use super::pair::check_marker;
 use super::root::LocalRoot;
+use super::scanner::Absences;
 use super::summary::RunTracker;
 use super::transfers::PlannedTransfers;
 use super::writer::ServerWriter;
@@ -25,6 +26,7 @@ pub(super) struct Round<'a> {
     pub(super) root: &'a Arc<LocalRoot>,
     pub(super) origin: &'a dyn Origin,
     pub(super) journal: &'a Mutex<Journal>,
+    pub(super) absences: &'a Mutex<Absences>,
     pub(super) writer: &'a ServerWriter<'a>,
     pub(super) tracker: &'a RunTracker<'a>,
     pub(super) transfers: &'a PlannedTransfers,

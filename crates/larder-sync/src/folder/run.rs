@@ -2,11 +2,12 @@
 //! differs.
 
 use super::background::BackgroundTransfers;
-use super::collisions::{check_separated, separate_folders};
+use super::collisions::{KnownFolders, check_separated, linked_folders, separate_folders};
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
+use super::ignore_files::{IGNORE_MEMORY_FILE, IgnoreFiles};
 use super::in_use::{Databases, Planner, contested_files};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::location::{PairLocation, RemotePaths};
@@ -18,6 +19,7 @@ use super::remote::{RemoteState, RemoteTree};
 use super::root::LocalRoot;
 use super::round::Round;
 use super::scan::{Scan, SyncScanner};
+use super::scanner::Absences;
 use super::shared_conflicts::update_server_conflicts;
 use super::summary::{RunTracker, SyncSummary, display_path};
 use super::times::TimesDelay;
@@ -26,7 +28,7 @@ use super::trash::Trash;
 use super::writer::ServerWriter;
 use crate::parallel::parallel_map;
 use crate::watcher::{ChangedFolders, FolderWatcher};
-use larder_core::{Cursor, DrivePath, Error, Node, Result, Timestamp};
+use larder_core::{Cursor, DrivePath, Error, Node, NodeId, Result, Timestamp};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
@@ -36,6 +38,7 @@ use larder_policy::folder_sync::{
 };
 use parking_lot::Mutex;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -48,6 +51,10 @@ pub struct FolderSync {
     pub(super) settings: FolderSettings,
     pub(super) journal: Mutex<Journal>,
     pub(super) transfers: PlannedTransfers,
+    pub(super) ignore_files: Arc<IgnoreFiles>,
+    pub(super) absences: Mutex<Absences>,
+    /// The folders that the current run may merge although the server's folder has a link.
+    known_folders: Mutex<KnownFolders>,
     start_over: AtomicBool,
     /// See [`FolderSync::remote_path`].
     remote_path: Mutex<DrivePath>,
@@ -96,6 +103,7 @@ impl FolderSync {
     pub fn open(deps: FolderDeps, settings: FolderSettings) -> Result<Self> {
         deps.own_files.check_outside(&deps.local)?;
         let journal = Mutex::new(Journal::open(&deps.data_dir)?);
+        let ignore_files = Arc::new(IgnoreFiles::open(deps.data_dir.join(IGNORE_MEMORY_FILE))?);
         let start_over = AtomicBool::new(settings.start_over);
         let ids = Mutex::new(0..0);
         let changed = Mutex::new(ChangedFolders::All);
@@ -103,10 +111,13 @@ impl FolderSync {
         let times_delay = TimesDelay::new(deps.clock.clone());
         Ok(Self {
             transfers: PlannedTransfers::new(deps.transfers.clone()),
+            absences: Mutex::new(Absences::load(deps.clock.clone(), &deps.data_dir)),
+            known_folders: Mutex::default(),
             remote_path: Mutex::new(deps.remote.clone()),
             deps,
             settings,
             journal,
+            ignore_files,
             start_over,
             ids,
             watcher,
@@ -123,6 +134,18 @@ impl FolderSync {
     pub fn watcher(&self) -> &FolderWatcher {
         self.watcher
             .get_or_init(|| FolderWatcher::start(&Arc::default()))
+    }
+
+    /// Watches `folder` if there is a watcher, and leaves its comparison to the next scan.
+    pub(super) fn watch_without_scan(&self, folder: PathBuf) {
+        let Some(watcher) = self.watcher.get() else {
+            return;
+        };
+        let is_newly_watched = watcher.watch(&folder);
+        if is_newly_watched {
+            let folders = ChangedFolders::Some([folder].into());
+            self.changed.lock().extend(folders);
+        }
     }
 
     /// Lets runs return while large files are still being transferred, except for the first sync of
@@ -174,9 +197,11 @@ impl FolderSync {
         changed: ChangedFolders,
         report: &(dyn Fn(&TaskProgress) + Sync),
     ) -> Result<SyncSummary> {
-        self.changed.lock().extend(changed);
+        self.changed.lock().extend(changed.clone());
         let _span = tracing::debug_span!("sync", folder = %self.deps.local.display()).entered();
         if self.deps.transfers.is_paused(&self.deps.local) {
+            self.look_for_missing(&changed);
+            self.save_missing();
             self.list_transfers();
             return Ok(SyncSummary {
                 paused: [".".to_owned()].into(),
@@ -185,6 +210,13 @@ impl FolderSync {
         }
 
         let outcome = self.sync(report);
+        if outcome.is_ok() {
+            self.known_folders.lock().clear();
+        } else {
+            self.look_for_missing(&changed);
+        }
+        self.save_missing();
+
         match &outcome {
             // The run may have stopped before it had a plan.
             Err(error) if error.is_held() => self.list_transfers(),
@@ -208,7 +240,13 @@ impl FolderSync {
         }
 
         let (paths, mut folder) = self.deps.locate(&self.journal.lock(), start_over)?;
-        let filter = Filter::load(&self.deps, &self.settings, &root, &paths)?;
+        let filter = Filter::load(
+            &self.deps,
+            &self.settings,
+            &root,
+            &paths,
+            &self.ignore_files,
+        )?;
         if folder.is_none() {
             folder = self.deps.remote_folder(&self.deps.remote, |parent, name| {
                 self.writer(parent).make_folder(name).map(Some)
@@ -222,6 +260,7 @@ impl FolderSync {
         let folder = folder.node;
         let is_new_pair = start_over || self.deps.check_pair(&self.journal.lock(), &root, &pair)?;
         if is_new_pair {
+            self.remember_folders();
             check_remote_ignore_file(&self.deps, &folder)?;
             self.deps
                 .initialize(&mut self.journal.lock(), &root, pair)?;
@@ -249,6 +288,7 @@ impl FolderSync {
             root: &root,
             origin: &*self.deps.origin,
             journal: &self.journal,
+            absences: &self.absences,
             writer: &self.writer(&folder),
             tracker: &tracker,
             transfers: &self.transfers,
@@ -281,6 +321,15 @@ impl FolderSync {
                 .clean(&root, &self.deps.data_dir, &self.deps.clock);
         }
         Ok(summary)
+    }
+
+    /// Remembers which folders belong together, before starting over discards the common state.
+    fn remember_folders(&self) {
+        let journal = self.journal.lock();
+        let bases = journal.all().map(|(_, base)| base);
+        let folders = bases.filter(|base| base.remote.content.is_folder());
+        let pairs = folders.map(|base| (base.local.id, NodeId(base.remote.id.number)));
+        self.known_folders.lock().extend(pairs);
     }
 
     /// If the whole local folder was replaced by a copy, for example on a new disk, returns the
@@ -325,14 +374,26 @@ impl FolderSync {
             round.recover_intents()?;
 
             // Reload, because the user may have added patterns during a long round.
-            let filter = &Filter::load(&self.deps, &self.settings, round.root, paths)?;
-            filter.save_rules(&self.deps)?;
+            let filter = &Filter::load(
+                &self.deps,
+                &self.settings,
+                round.root,
+                paths,
+                &self.ignore_files,
+            )?;
+            filter.save_rules(&self.deps, round.root)?;
             round
                 .tracker
                 .update(|summary| summary.warnings.extend(filter.warning()));
             filter.forget_excluded(&mut self.journal.lock())?;
 
-            let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
+            let compared = self.compare(round.root, filter, folder, round.tracker);
+            self.ignore_files.save()?;
+            if filter.is_outdated() {
+                // The new patterns also apply to the common state, and to the server's folder.
+                continue;
+            }
+            let mut comparison = compared?;
             // The folder may have been restored during the comparison.
             check_marker(&self.journal.lock(), round.root)?;
 
@@ -404,6 +465,9 @@ impl FolderSync {
                     summary.kept = kept;
                     summary.moved_out = moved;
                     summary.warnings.extend(warnings);
+                    summary
+                        .warnings
+                        .extend(self.ignore_files.warnings(round.root));
                 });
                 round.exchange_conflicts(&self.deps.data_dir)?;
                 let is_watched = self.watcher.get().is_some();
@@ -455,11 +519,27 @@ impl FolderSync {
                 return Ok(true);
             }
 
+            let mut known = self.known_folders.lock();
+            let has_undeleted = round
+                .with_rows(&comparison.rows)
+                .undelete_returned(&mut known)?;
+            if has_undeleted {
+                return Ok(true);
+            }
+            let linked = linked_folders(round.origin, &comparison.rows, &known)?;
+            drop(known);
+
             let journal = self.journal.lock();
             let commits_before = journal.commit_count();
             let (rows, synced) = (&comparison.rows, journal.common_states());
-            let separations =
-                separate_folders(rows, synced, filter, round.root, &round.options.label)?;
+            let separations = separate_folders(
+                rows,
+                synced,
+                &linked,
+                filter,
+                round.root,
+                &round.options.label,
+            )?;
             let actions = if separations.is_empty() {
                 plan_renames(rows, synced, filter, round.root)
             } else {
@@ -501,8 +581,11 @@ impl FolderSync {
     /// Parks the nodes of displaced items, and returns true if that changed anything. If the server
     /// rejects the renames, the items are skipped.
     fn park_displaced(&self, round: &Round<'_>, rows: &mut Rows) -> Result<bool> {
-        let displaced = Displaced::find(rows, self.journal.lock().common_states(), round.root);
-        let actions = displaced.parking_actions(rows, self.journal.lock().common_states())?;
+        let journal = self.journal.lock();
+        let synced = journal.common_states();
+        let displaced = Displaced::find(rows, synced, round.root, &self.absences.lock());
+        let actions = displaced.parking_actions(rows, synced)?;
+        drop(journal);
         if actions.is_empty() {
             return Ok(false);
         }
@@ -639,6 +722,7 @@ impl FolderSync {
         changed.extend(ChangedFolders::Some(failed_folders));
 
         let mut scan = scanner.run(&changed)?;
+        self.record_missing(root, journal, &scan);
         tracker.update(|summary| {
             if changed == ChangedFolders::All {
                 summary.excluded = scan.excluded_count;

@@ -1,9 +1,11 @@
 //! Lists and reads a published folder.
 
 use super::entry::EntryStat;
-use super::filter::{Filter, IGNORE_FILE};
+use super::filter::Filter;
+use super::ignore_files::{IGNORE_FILE, IgnoreFiles};
+use super::own_files::OwnFiles;
 use super::root::LocalRoot;
-use super::scanner::{Finding, FolderId, Scanner};
+use super::scanner::{Finding, FolderId, Presence, Scanner};
 use super::selection::Selection;
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::FolderWatcher;
@@ -42,6 +44,8 @@ pub(crate) struct FolderListing<B> {
     pub(crate) entries: Vec<(PublishedEntry, Option<B>)>,
     /// The records of the items that are gone, or can no longer be published.
     pub(crate) missing: Vec<B>,
+    /// The records of the items that are still there, but have become excluded.
+    pub(crate) excluded: Vec<B>,
     /// The names of entries whose state is unknown, because they are mount points or cannot be
     /// read.
     pub(crate) unknown: Vec<Name>,
@@ -151,6 +155,18 @@ impl LocalTree {
         FolderId::of(&self.root).map_err(|e| LocalRoot::io_error(b".", e))
     }
 
+    /// Reads `ignore_files` again, and returns the filter for a scan.
+    ///
+    /// # Errors
+    /// `Invalid` or `TooLarge` if an ignore file in or above the folder cannot work.
+    pub(crate) fn filter(
+        &self,
+        ignore_files: &Arc<IgnoreFiles>,
+        own_files: &OwnFiles,
+    ) -> Result<Filter> {
+        Filter::new(&self.root, ignore_files, "", own_files)
+    }
+
     /// Returns a scanner for this folder.
     pub(crate) fn scanner<'a>(
         &'a self,
@@ -175,9 +191,11 @@ impl LocalTree {
         let listed = scanner
             .list(folder)
             .map_err(|e| LocalRoot::io_error(folder, e))?;
+        scanner.read_ignore_file(&listed)?;
         let mut listing = FolderListing {
             entries: Vec::new(),
             missing: Vec::new(),
+            excluded: Vec::new(),
             unknown: Vec::new(),
             denied: Vec::new(),
             id: listed.stat.change_token.id,
@@ -206,7 +224,7 @@ impl LocalTree {
         };
         let (entry, stat, record) = match finding {
             Finding::Present(entry, stat, record) => (entry, stat, record),
-            Finding::Excluded(record) => return listing.missing.extend(record),
+            Finding::Excluded(record) => return listing.excluded.extend(record),
             Finding::Gone(record) => return listing.missing.push(record),
             Finding::MountPoint => return listing.unknown.push(name),
             Finding::Unreadable(e) => {
@@ -240,6 +258,11 @@ impl LocalTree {
         listing.entries.push((entry, record));
     }
 
+    /// Compares the item at `path` with its `recorded` state.
+    pub(crate) fn presence(&self, path: &[u8], recorded: &ChangeToken) -> Presence {
+        Presence::of(&self.root, path, recorded)
+    }
+
     /// Returns true if anything exists at `path`. On a case-insensitive file system, other
     /// spellings also match.
     pub(crate) fn exists(&self, path: &[u8]) -> bool {
@@ -251,10 +274,20 @@ impl LocalTree {
         selection.named_items(&self.root)
     }
 
-    /// Returns the change token of the ignore file, if there is such a file.
-    pub(crate) fn ignore_file_token(&self) -> Option<ChangeToken> {
-        let entry = self.root.entry(IGNORE_FILE.as_bytes()).ok()?;
-        Some(entry.stat().ok()?.change_token)
+    /// Returns true if the top folder has an ignore file.
+    pub(crate) fn has_ignore_file(&self) -> bool {
+        self.exists(IGNORE_FILE.as_bytes())
+    }
+
+    /// Returns true if the ignore files for the entries of `folder` are as `filter` last read them.
+    pub(crate) fn has_same_patterns(&self, filter: &Filter, folder: &[u8]) -> bool {
+        let has_changed = filter.ignore_files.recheck(&self.root, [folder]);
+        has_changed.is_ok_and(|has_changed| !has_changed)
+    }
+
+    /// Returns a warning about an ignore file that has disappeared, if there is one.
+    pub(crate) fn ignore_warning(&self, filter: &Filter) -> Option<String> {
+        filter.ignore_files.warnings(&self.root).into_iter().next()
     }
 
     /// Opens a file for reading.
@@ -304,7 +337,6 @@ impl LocalTree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::own_files::OwnFiles;
     use larder_testkit::Random;
 
     /// Large enough that the manifest needs a page, which is passed to the `keep` callback after

@@ -4,9 +4,11 @@
 //! - `scan` compares the folder with the published items and commits the differences to the
 //!   device's drive, whose outbox sends them. `wanted_item` builds the operations. Publishing is
 //!   one-way: changes that others make in the project are never applied locally.
-//! - `exclusions` applies the device's rules to local paths.
+//! - `exclusions` applies the device's rules to local paths, and `owner_only` keeps back new items
+//!   that other users of this machine cannot read.
 //! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
+//! - `unscanned` notices local changes while no scan can.
 //! - `restored` finds the items that the server has lost in a restore.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
@@ -16,11 +18,15 @@ mod content;
 mod exclusions;
 mod in_place;
 mod known_folder;
+mod owner_only;
 mod records;
 mod restored;
 mod scan;
+mod unscanned;
 mod wanted_item;
 
+use crate::folder::ignore_files::IgnoreFiles;
+use crate::folder::scanner::Absences;
 use crate::folder::tree::LocalTree;
 use crate::folder::{OwnFiles, ScanIntervals, ScanSchedule};
 use crate::local_transfers::interrupted_error;
@@ -70,6 +76,10 @@ pub struct PublishSettings {
     pub dir: PathBuf,
     /// The local items that are never published.
     pub own_files: OwnFiles,
+    /// Whether to also publish new items that only their owner may read.
+    pub with_owner_only: bool,
+    /// The file that remembers the folder's ignore files. It belongs to this publication alone.
+    pub ignore_memory: PathBuf,
     /// The folder in the project. It is created if it does not exist.
     pub folder: DrivePath,
     /// How much of the content the server keeps after others have read it.
@@ -95,8 +105,11 @@ pub struct PublishStatus {
     /// item and the reason.
     #[serde(rename = "skipped")]
     pub skipped_count: u64,
-    /// Names one skipped item and the reason, unless all skipped items are excluded by rules.
+    /// Names one skipped item and the reason, unless rules or `warning` explain them all.
     pub skip_reason: Option<String>,
+    /// Something about ignore files or permissions that the user has to decide, and how.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// The error from the last scan, if it failed.
     #[serde(rename = "error")]
     pub last_error: Option<String>,
@@ -109,6 +122,7 @@ impl PublishStatus {
         self.read_bytes += other.read_bytes;
         self.skipped_count += other.skipped_count;
         self.skip_reason = self.skip_reason.take().or(other.skip_reason);
+        self.warning = self.warning.take().or(other.warning);
         self.last_error = self.last_error.take().or(other.last_error);
     }
 }
@@ -122,6 +136,8 @@ pub struct PublishScanner {
     shared: Arc<PublishState>,
     deps: SyncDeps,
     watcher: FolderWatcher,
+    /// True if it is unknown which folders the last scan has compared.
+    needs_full_scan: AtomicBool,
 }
 
 /// Publishes a folder until it is dropped.
@@ -159,6 +175,10 @@ struct PublishState {
     changes: Arc<FolderChanges>,
     /// A hash of the exclude patterns that the last scan applied.
     patterns_hash: Mutex<Option<u64>>,
+    /// The ignore files, once the first scan has needed them.
+    ignore_files: Mutex<Option<Arc<IgnoreFiles>>>,
+    /// Names an ignore file that the last scan did not find.
+    ignore_warning: Mutex<Option<String>>,
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
     /// Finds the chunks that peers request directly, or that the server reads in place.
@@ -171,6 +191,8 @@ struct PublishState {
     skipped: Mutex<HashMap<NodeId, SkippedItems>>,
     /// Other users' files that differ from the local files of the same name.
     known_differences: Mutex<HashMap<NodeId, FileDifference>>,
+    /// The files that have gone missing since the last scan that succeeded.
+    absences: Mutex<Absences>,
     outcome: Mutex<ScanOutcome>,
 }
 
@@ -180,6 +202,8 @@ struct SkippedItems {
     count: u64,
     /// See [`PublishStatus::skip_reason`].
     reason: Option<String>,
+    /// See [`PublishStatus::warning`].
+    warning: Option<String>,
 }
 
 /// The states of two files that are known to differ, cached so that they are compared only once.
@@ -220,6 +244,7 @@ impl Publication {
             shared: shared.clone(),
             deps,
             watcher: FolderWatcher::start(&shared.changes),
+            needs_full_scan: AtomicBool::new(false),
         };
         let _worker = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
         Ok((Self { shared, _worker }, scanner))
@@ -252,11 +277,14 @@ impl PublishedFiles {
         } = self.0.outcome.lock().clone();
         let skipped = self.0.skipped.lock();
         let reasons = skipped.values().filter_map(|items| items.reason.as_ref());
+        let warnings = skipped.values().filter_map(|items| items.warning.as_ref());
+        let ignore_warning = self.0.ignore_warning.lock().clone();
         PublishStatus {
             is_complete,
             read_bytes: self.0.read_bytes.load(Ordering::Relaxed),
             skipped_count: skipped.values().map(|items| items.count).sum(),
             skip_reason: reasons.min().cloned(),
+            warning: ignore_warning.or_else(|| warnings.min().cloned()),
             last_error,
         }
     }
@@ -298,21 +326,41 @@ impl PublishedFiles {
 
 impl PublishScanner {
     /// Queues the changes in the `changed` folders for sending. After an error, it is unknown which
-    /// folders were compared, so the next scan has to cover all of them.
+    /// folders were compared, so the next scan covers all of them.
     ///
     /// # Errors
-    /// `Conflict` if the folder seems to have lost its disk or its ignore file, and errors from the
+    /// `Conflict` if the folder seems to have lost its disk, and errors from the
     /// disk and the server.
     pub fn scan(&self, changed: &ChangedFolders) -> Result<()> {
         let _span = tracing::debug_span!("publish").entered();
+        let needs_full_scan = self.needs_full_scan.swap(false, Ordering::Relaxed);
+        let folders = if needs_full_scan {
+            &ChangedFolders::All
+        } else {
+            changed
+        };
         let outcome = self.deps.mirror.run_scan(|| {
             // A new catalog has no rules yet, and those of an offline device may be outdated.
             self.deps.refresh_rules()?;
-            self.shared.scan_once(&self.watcher, changed)
+            self.shared.scan_once(&self.watcher, folders)
         });
         self.shared
-            .record_outcome(&outcome, *changed == ChangedFolders::All);
+            .record_outcome(&outcome, *folders == ChangedFolders::All);
+
+        if outcome.is_ok() {
+            self.shared.absences.lock().retain(|_, _, _| false);
+        } else {
+            self.request_full_scan();
+            if let Err(error) = self.shared.look_for_missing(&self.watcher, changed) {
+                tracing::debug!(%error, "cannot look for missing files");
+            }
+        }
         outcome
+    }
+
+    /// Makes the next scan cover all folders.
+    pub fn request_full_scan(&self) {
+        self.needs_full_scan.store(true, Ordering::Relaxed);
     }
 
     /// Returns the changes in the folders that were scanned.
@@ -338,11 +386,14 @@ impl Stoppable for PublishState {
 impl PublishState {
     fn new(deps: PublishDeps, settings: PublishSettings) -> Arc<Self> {
         Arc::new(Self {
+            absences: Mutex::new(Absences::new(deps.drive.clock().clone())),
             deps,
             settings,
             root_node: Mutex::default(),
             changes: Arc::default(),
             patterns_hash: Mutex::default(),
+            ignore_files: Mutex::default(),
+            ignore_warning: Mutex::default(),
             stale_files: Mutex::default(),
             peer_finder: ChunkFinder::default(),
             read_bytes: AtomicU64::new(0),
@@ -364,6 +415,21 @@ impl PublishState {
         } else {
             LocalTree::open(dir)
         }
+    }
+
+    /// Returns the ignore files, and reads their last patterns if necessary.
+    fn ignore_files(&self) -> Result<Arc<IgnoreFiles>> {
+        let mut opened = self.ignore_files.lock();
+        if let Some(files) = &*opened {
+            return Ok(files.clone());
+        }
+
+        let files = IgnoreFiles::open(self.settings.ignore_memory.clone())?;
+        let drive = &self.deps.drive;
+        if !files.is_saved() && records::all_items(drive.catalog()).next().is_some() {
+            files.adopt_published(drive.now());
+        }
+        Ok(opened.insert(Arc::new(files)).clone())
     }
 
     fn scan_once(&self, watcher: &FolderWatcher, changed_folders: &ChangedFolders) -> Result<()> {

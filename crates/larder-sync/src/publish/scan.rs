@@ -9,6 +9,7 @@
 
 use super::PublishState;
 use super::exclusions::Exclusions;
+use super::owner_only::is_owner_only;
 use super::records::{
     PublishedItem, hidden_names, is_hidden_path, item, item_by_node, items, mark_unreported,
     set_hidden, set_hidden_path,
@@ -23,10 +24,10 @@ use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{
     Attrs, Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
 };
-use larder_drive::database;
-use larder_policy::folder_sync::path::{is_below, join};
+use larder_drive::{IGNORED_XATTR, database};
+use larder_policy::folder_sync::path::{is_below, join, parent};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
-use larder_store::catalog::{Commit, Replace, Unlink};
+use larder_store::catalog::{Commit, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Durability, Lease, Op};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -45,9 +46,25 @@ const OTHER_FILE: &str = "the project has another file there";
 /// name, and that folder was published from a different local folder.
 const OTHER_FOLDER: &str = "the project has a folder there that was published from elsewhere";
 
+/// Why a published item leaves the project.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Withdrawal {
+    /// The item is gone, and stays in the project's history.
+    Deleted,
+    /// The item is still on the disk, and the server purges it.
+    Ignored,
+}
+
+/// The reason given for skipping a new folder when the project's folder of that name has a link.
+const LINKED_FOLDER: &str = "the project has a folder there whose share link would show your \
+    files; rename the local folder, or remove the link";
 /// The reason given for skipping an item when other clients have deleted its folder.
 const DELETED_FOLDER: &str =
     "its folder was deleted in the project; rename the local folder to publish it again";
+
+/// The warning about an excluded item that an upgrade must not withdraw.
+const SPARED: &str = "is still listed, because it was published before the .larderignore file that \
+    excludes it applied; to remove the item from the project, save that file again";
 
 /// A single scan of the published folder.
 pub(super) struct PublishScan<'a> {
@@ -56,8 +73,6 @@ pub(super) struct PublishScan<'a> {
     tree: LocalTree,
     filter: Filter,
     exclusions: Exclusions,
-    /// The change token of the ignore file from which `filter` was read.
-    ignore_file_token: Option<ChangeToken>,
     /// The folders to compare, each with its local path, its node, and how far to descend.
     folders: Vec<(TreePath, NodeId, Descend)>,
     /// New folders that are held back.
@@ -90,14 +105,15 @@ impl<'a> PublishScan<'a> {
         watcher: &'a FolderWatcher,
         changed: &ChangedFolders,
     ) -> Result<Self> {
-        let dir = &shared.settings.dir;
         let tree = shared.open_tree()?;
-        let ignore_file_token = tree.ignore_file_token();
-        let filter = Filter::read(dir, "", &shared.settings.own_files)?;
+        let filter = tree.filter(&shared.ignore_files()?, &shared.settings.own_files)?;
         let root_node = shared.root_node()?;
 
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
-        shared.check_ignore_file(ignore_file_token.is_some())?;
+        let presence = |path: &[u8], token: &ChangeToken| tree.presence(path, token);
+        shared.absences.lock().review(presence);
+        shared.check_ignore_file(tree.has_ignore_file(), filter.ignore_files.is_saved())?;
+        filter.ignore_files.save()?;
 
         let last_hash = shared.patterns_hash.lock().replace(filter.hash);
         let exclusions = Exclusions::load(shared, &tree)?;
@@ -127,7 +143,6 @@ impl<'a> PublishScan<'a> {
             replaced_files: Vec::new(),
             filter,
             exclusions,
-            ignore_file_token,
             missing: HashMap::new(),
         })
     }
@@ -140,9 +155,20 @@ impl<'a> PublishScan<'a> {
     /// a shown folder withdraws the items that the server has no permission to read.
     ///
     /// # Errors
-    /// `Conflict` if the local folder has become empty, `Unavailable` if its ignore file has
+    /// `Conflict` if the local folder has become empty, `Unavailable` if an ignore file has
     /// changed, or any error from the server or the store.
     pub(super) fn run(mut self) -> Result<()> {
+        let outcome = self.publish_changes();
+        *self.shared.ignore_warning.lock() = self.tree.ignore_warning(&self.filter);
+        if self.filter.is_outdated() {
+            // The next scan applies the new patterns to the folders that this one has left out.
+            self.shared.changes.mark_changed(&self.shared.settings.dir);
+        }
+        let saved = self.filter.ignore_files.save();
+        outcome.and(saved)
+    }
+
+    fn publish_changes(&mut self) -> Result<()> {
         loop {
             if let Some((path, folder, descend)) = self.folders.pop() {
                 self.compare(&path, folder, descend)?;
@@ -171,7 +197,8 @@ impl<'a> PublishScan<'a> {
         }
 
         if !self.exclusions.final_ops.is_empty() {
-            self.shared.commit(self.exclusions.final_ops)?;
+            self.shared
+                .commit(std::mem::take(&mut self.exclusions.final_ops))?;
         }
         Ok(())
     }
@@ -195,7 +222,7 @@ impl<'a> PublishScan<'a> {
 
         let mut saved_files = Vec::new();
         for (item, previous) in replaced {
-            if renamed.contains(&previous.change_token.id) {
+            if renamed.contains(&previous.change_token.id) || self.shared.was_absent(&previous) {
                 self.park(item.folder, &previous)?;
             } else if renamed.contains(&item.entry.change_token.id) {
                 // Another published file was renamed over this file, and needs the name. If that
@@ -249,11 +276,15 @@ impl<'a> PublishScan<'a> {
         (from, old): (NodeId, &PublishedItem),
         (to, new): (NodeId, &PublishedItem),
     ) -> Result<()> {
-        let mut ops = vec![Op::Rename {
+        let mut ops = Vec::new();
+        if self.shared.was_absent(old) {
+            ops.push(Op::not_a_save(old.node));
+        }
+        ops.push(Op::Rename {
             from: (from, old.name.clone()),
             to: (to, new.name.clone()),
             replace: Replace::Nothing,
-        }];
+        });
         ops.extend(old.delete_ops(from));
         ops.extend(new.store_ops(to));
         self.shared.commit(ops)
@@ -264,6 +295,9 @@ impl<'a> PublishScan<'a> {
         self.shared.check_stopped()?;
         // The comparison of a parent may have parked a folder that the watcher reported.
         if descend == Descend::AsNeeded && self.shared.node_at(path) != Some(folder) {
+            return Ok(());
+        }
+        if descend == Descend::AsNeeded && self.is_out_of_reach(path) {
             return Ok(());
         }
 
@@ -338,6 +372,19 @@ impl<'a> PublishScan<'a> {
             }
         }
 
+        for item in listing.excluded {
+            let path = join(path, item.name.as_bytes());
+            if self
+                .filter
+                .ignore_files
+                .spares_published(&path, item.is_folder)
+            {
+                let warning = format!("{} {SPARED}", String::from_utf8_lossy(&path));
+                self.skip_with_warning(folder, &path, warning);
+            } else {
+                self.shared.withdraw_for(Withdrawal::Ignored, folder, &item)?;
+            }
+        }
         for item in listing.missing {
             let id = item.change_token.id;
             // A rename can be detected only by a unique id, and hard links to a file share theirs.
@@ -351,14 +398,29 @@ impl<'a> PublishScan<'a> {
         Ok(())
     }
 
+    /// Returns true if a scan from the top would not get to the folder at `path`.
+    fn is_out_of_reach(&self, path: &[u8]) -> bool {
+        !path.is_empty()
+            && (self.filter.excludes_with_ancestors(path, true)
+                || self.filter.ignore_files.is_broken_at(parent(path)))
+    }
+
     /// Publishes a listed item, unless it may be part of a rename.
     fn publish_or_hold_back(
         &mut self,
         item: FoundItem,
-        previous: Option<PublishedItem>,
+        mut previous: Option<PublishedItem>,
         descend: Descend,
     ) -> Result<()> {
         let is_folder = item.entry.kind == LocalKind::Folder;
+        // Without inodes, only the absence of the name shows that the file is another one.
+        let is_unrelated = |old: &mut PublishedItem| {
+            old.change_token.id.number == 0 && self.shared.was_absent(old)
+        };
+        if let Some(old) = previous.take_if(is_unrelated) {
+            self.shared.withdraw(item.folder, &old)?;
+        }
+
         if let Some(previous) = previous {
             let is_replaced = self
                 .tree
@@ -403,7 +465,11 @@ impl<'a> PublishScan<'a> {
             folder,
             entry,
         } = item;
-        let was_folder = previous.as_ref().is_some_and(|previous| previous.is_folder);
+        // A folder that is no longer private may contain items that were kept back.
+        let is_known_folder = previous.as_ref().is_some_and(|previous| {
+            let was_private = is_owner_only(previous.change_token.mode);
+            previous.is_folder && was_private == is_owner_only(entry.change_token.mode)
+        });
         let previous = if previous.is_some() {
             Ok(previous)
         } else {
@@ -436,7 +502,7 @@ impl<'a> PublishScan<'a> {
             Err(error) => return Err(error),
         };
 
-        if was_folder && descend == Descend::AsNeeded {
+        if is_known_folder && descend == Descend::AsNeeded {
             // After a rename, a known name may refer to a different folder that is not watched yet.
             let is_newly_watched = self.scanner().watch(&path);
             if !is_newly_watched {
@@ -496,6 +562,40 @@ impl<'a> PublishScan<'a> {
         Ok(published_path != path && (is_root || self.tree.exists(&published_path)))
     }
 
+    /// Returns true if a link to the project's folder `node` would show more if the local folder
+    /// `entry` at `path` were published into it.
+    fn would_widen_link(&self, node: NodeId, path: &[u8], entry: &PublishedEntry) -> Result<bool> {
+        let Some(origin) = &self.shared.deps.origin else {
+            return Ok(false);
+        };
+        // Both sides may have renamed the folder in the same way.
+        let id = entry.change_token.id;
+        let published = item_by_node(self.shared.deps.drive.catalog(), node)?;
+        let is_own =
+            id.number != 0 && published.is_some_and(|(_, item)| item.change_token.id == id);
+        if is_own || origin.linked(&[node])?.is_empty() {
+            return Ok(false);
+        }
+
+        // A file whose name is taken is never published, so only names have to be compared.
+        let mut folders = vec![(path.to_vec(), node)];
+        while let Some((path, node)) = folders.pop() {
+            self.shared.check_stopped()?;
+            let Ok(listing) = self.tree.compare::<()>(&self.scanner(), &path, Vec::new()) else {
+                return Ok(true);
+            };
+            for (entry, _) in listing.entries {
+                let Some(remote) = self.shared.lookup_remote(node, &entry.name)? else {
+                    return Ok(true);
+                };
+                if entry.kind == LocalKind::Folder && remote.is_folder() {
+                    folders.push((join(&path, entry.name.as_bytes()), remote.id));
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Logs and counts an item in `folder` that the user does not expect to be published.
     fn skip_excluded(&self, folder: NodeId, path: &[u8], why: &str) {
         let path = String::from_utf8_lossy(path);
@@ -511,6 +611,17 @@ impl<'a> PublishScan<'a> {
         let mut skipped = self.shared.skipped.lock();
         let reason = &mut skipped.entry(folder).or_default().reason;
         reason.get_or_insert_with(|| format!("{path} was not published: {why}"));
+    }
+
+    /// Like [`Self::skip`], with a message that names the item and says what to do.
+    fn skip_with_warning(&self, folder: NodeId, path: &[u8], warning: String) {
+        self.skip_excluded(folder, path, &warning);
+        let mut skipped = self.shared.skipped.lock();
+        skipped
+            .entry(folder)
+            .or_default()
+            .warning
+            .get_or_insert(warning);
     }
 
     /// Publishes the entry at `path` in `folder` if it has changed. Returns its node if it is a
@@ -549,6 +660,10 @@ impl<'a> PublishScan<'a> {
             previous.is_none() && is_hidden_path(self.shared.deps.drive.catalog(), path)?;
         if was_hidden || self.exclusions.covers(path, entry) {
             return Err(Error::denied(HIDDEN));
+        }
+        if previous.is_none() && self.shared.keeps_private(folder, entry)? {
+            self.skip_with_warning(folder, path, self.shared.owner_only_warning(path));
+            return Ok(None);
         }
 
         if entry.kind == LocalKind::File
@@ -684,9 +799,9 @@ impl<'a> PublishScan<'a> {
     /// folder.
     fn commit(&self, path: &[u8], wanted: &WantedItem<'_>) -> Result<Option<NodeId>> {
         // A scan can take hours, during which the user may notice a private folder.
-        if self.tree.ignore_file_token() != self.ignore_file_token {
+        if !self.tree.has_same_patterns(&self.filter, parent(path)) {
             return Err(Error::unavailable(
-                "the ignore file has changed, so the scan starts again",
+                "an ignore file has changed, so the scan starts again",
             ));
         }
 
@@ -716,6 +831,14 @@ impl<'a> PublishScan<'a> {
                     && self.is_published_from_elsewhere(node.id, path)? =>
             {
                 self.skip(folder, path, OTHER_FOLDER);
+                return Ok(None);
+            }
+            Some(node)
+                if is_folder
+                    && node.is_folder()
+                    && self.would_widen_link(node.id, path, entry)? =>
+            {
+                self.skip(folder, path, LINKED_FOLDER);
                 return Ok(None);
             }
             // The project already has this content, from this device or from another client.
@@ -819,6 +942,12 @@ impl<'a> PublishScan<'a> {
 }
 
 impl PublishState {
+    /// Returns true if `item` has been missing for too long for another file to be its next version.
+    fn was_absent(&self, item: &PublishedItem) -> bool {
+        let absences = self.absences.lock();
+        absences.has_lasted(item.node, &item.change_token)
+    }
+
     /// Returns true if the project still has `item` in `folder`, as it was published.
     fn is_unchanged_in_project(&self, folder: NodeId, item: &PublishedItem) -> Result<bool> {
         let remote = self.lookup_remote(folder, &item.name)?;
@@ -885,9 +1014,12 @@ impl PublishState {
         existing(self.deps.drive.catalog().lookup(folder, name))
     }
 
-    /// Removes a locally deleted or ignored item from the project, leaving anything that others
-    /// have put there.
+    /// Removes a locally deleted item from the project, leaving anything that others have put there.
     pub(super) fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
+        self.withdraw_for(Withdrawal::Deleted, folder, item)
+    }
+
+    fn withdraw_for(&self, reason: Withdrawal, folder: NodeId, item: &PublishedItem) -> Result<()> {
         let drive = &self.deps.drive;
         // Another client may have renamed the node, and a scan may since have published it under
         // that new name.
@@ -896,7 +1028,7 @@ impl PublishState {
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
             for child in items(drive.catalog(), item.node)? {
-                self.withdraw(item.node, &child)?;
+                self.withdraw_for(reason, item.node, &child)?;
             }
             for name in hidden_names(drive.catalog(), item.node)? {
                 self.commit(vec![set_hidden(item.node, &name, false)])?;
@@ -912,6 +1044,17 @@ impl PublishState {
             } else {
                 Unlink::File
             };
+            if self.was_absent(item) {
+                ops.push(Op::not_a_save(item.node));
+            }
+            if reason == Withdrawal::Ignored && !self.is_in_place() {
+                ops.push(Op::SetXattr {
+                    node: item.node,
+                    name: IGNORED_XATTR.to_vec(),
+                    value: Some(Vec::new()),
+                    mode: XattrMode::Any,
+                });
+            }
             ops.push(Op::Unlink {
                 parent: folder,
                 name: item.name.clone(),

@@ -2,6 +2,8 @@
 //! may be unmounted, which files it reports to the server, and how it handles a file that the
 //! project rejects.
 
+mod private;
+
 use super::salvage::Device;
 use larder_core::{
     ChunkId, DrivePath, ErrorKind, KeepHosted, Manifest, Name, NodeId, NodeKind, Timestamp,
@@ -49,14 +51,23 @@ fn publish_status(device: &Device, dir: &Path, percent: Option<u8>) -> PublishSt
 }
 
 fn start(device: &Device, dir: &Path, percent: Option<u8>) -> (Publication, PublishScanner) {
-    let settings = PublishSettings {
+    start_with(device, settings(device, dir, percent))
+}
+
+fn settings(device: &Device, dir: &Path, percent: Option<u8>) -> PublishSettings {
+    PublishSettings {
+        with_owner_only: false,
+        ignore_memory: device.data_dir.path().join("ignore-files.json"),
         dir: dir.to_owned(),
         own_files: larder_sync::folder::OwnFiles::new([]),
         folder: DrivePath::parse("").expect("the path is valid"),
         keep: KeepHosted::Never,
         login_hash: ChunkId([1; 32]),
         max_delete: MaxDelete { percent },
-    };
+    }
+}
+
+fn start_with(device: &Device, settings: PublishSettings) -> (Publication, PublishScanner) {
     Publication::start(
         device.deps.clone(),
         settings,
@@ -445,8 +456,20 @@ fn ignored_items_are_never_published() {
 
     // A restore has left out the hidden files.
     fs::remove_file(&ignore_file).expect("the file is removed");
-    assert!(publish(&device, &dir, None).is_some_and(|error| error.contains("an empty one")));
+    let status = publish_status(&device, &dir, None);
+    assert!(
+        status
+            .warning
+            .is_some_and(|warning| warning.contains("an empty one"))
+    );
     assert_eq!(listed(&device), ["film"]);
+
+    // Earlier releases recorded only that there was a file.
+    fs::remove_file(settings(&device, &dir, None).ignore_memory).expect("the file is removed");
+    for _ in 0..2 {
+        assert!(publish(&device, &dir, None).is_some_and(|error| error.contains("an empty one")));
+        assert_eq!(listed(&device), ["film"]);
+    }
 
     fs::write(&ignore_file, "").expect("the file is written");
     assert_eq!(publish(&device, &dir, None), None);
@@ -520,6 +543,70 @@ fn what_a_restored_server_has_lost_is_published_again() -> larder_core::Result<(
             Some(16),
             "{name}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn new_folder_is_published_into_a_linked_one_only_if_it_adds_nothing() -> larder_core::Result<()> {
+    for (file, is_skipped) in [("passport", true), ("beach", false)] {
+        let temp = tempfile::tempdir().expect("the temporary folder is created");
+        let server = Server::new();
+        let trip = server.create(NodeId::ROOT, "trip", NodeKind::Folder);
+        server.create(trip, "beach", NodeKind::File);
+        server.linked.lock().push(trip);
+        let device = Device::new(&server, &Arc::default());
+        fs::create_dir(temp.path().join("trip")).expect("the folder is created");
+        fs::write(temp.path().join("trip").join(file), "").expect("the file is written");
+
+        let reason = publish_status(&device, temp.path(), None).skip_reason;
+        assert_eq!(reason.is_some(), is_skipped, "{reason:?}");
+        assert_eq!(device.deps.drive.catalog().list(trip, None, 9)?.len(), 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn name_that_is_reused_after_a_minute_offline_gets_no_link() -> larder_core::Result<()> {
+    use larder_sync::folder::UnsentAt;
+
+    for (absent_secs, is_save) in [(50, true), (66, false)] {
+        let temp = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = temp.path().join("footage");
+        let scan_file = dir.join("scan");
+        create_dir_with(&dir, &["scan", "other"]);
+        let server = Server::new();
+        let device = Device::new(&server, &Arc::default());
+        let mirror = &device.deps.mirror;
+        let (publication, scanner) = start(&device, &dir, None);
+        let scan = |is_online: bool| {
+            let is_unreachable = &server.are_rules_unreachable;
+            is_unreachable.store(!is_online, Ordering::Relaxed);
+            assert_eq!(scanner.scan(&ChangedFolders::All).is_ok(), is_online);
+        };
+        let find = || server.catalog.lookup(NodeId::ROOT, &Name::new("scan")?);
+
+        scan(true);
+        mirror.push(&mirror.claim_from(0, 99)?)?;
+        let (document, ops) = documents::track(&server.catalog, &find()?)?;
+        for op in ops {
+            server.run(op)?;
+        }
+
+        fs::remove_file(&scan_file).expect("the file is deleted");
+        scan(false);
+        let unsent = |path: &[u8]| publication.files().find_unsent(path);
+        assert_eq!(unsent(b"")?, UnsentAt::in_file(&scan_file));
+        assert_eq!(unsent(b"other")?, UnsentAt::Nothing);
+
+        device.clock.advance(absent_secs * larder_core::SECOND_NS);
+        fs::write(&scan_file, "medical report").expect("the file is written");
+        scan(true);
+        mirror.push(&mirror.claim_from(0, 99)?)?;
+        assert_eq!(unsent(b"")?, UnsentAt::Nothing);
+        assert_eq!(find()?.size_bytes(), 14);
+        let current = documents::current_node(&server.catalog, document)?;
+        assert_eq!(current == find()?.id, is_save, "{absent_secs} s");
     }
     Ok(())
 }

@@ -172,11 +172,35 @@ impl Journal {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(io_error)?,
         };
+        let file = options.open(data_dir.join(JOURNAL_FILE));
+        let mut journal = Self::replay(data_dir, &bytes, file.map_err(io_error)?, lock)?;
+        if journal.length < bytes.len() as u64 {
+            // Cut off the invalid tail. Otherwise a new transaction could overwrite just its first
+            // part, and make the old transactions behind that part readable again.
+            journal.file.set_len(journal.length).map_err(io_error)?;
+        }
+        journal.compact_if_stale()?;
+        Ok(journal)
+    }
+
+    /// Reads the journal in `data_dir` without locking it. Commits to the result fail.
+    ///
+    /// # Errors
+    /// `Unsupported` if another version of Larder wrote the journal, or any local I/O error.
+    pub(super) fn snapshot(data_dir: &Path) -> Result<Self> {
+        let io_error = |e| Error::io(data_dir.display().to_string(), e);
+        let path = data_dir.join(JOURNAL_FILE);
+        let bytes = std::fs::read(&path).map_err(io_error)?;
+        let file = File::open(&path).map_err(io_error)?;
+        let unused_lock = file.try_clone().map_err(io_error)?;
+        Self::replay(data_dir, &bytes, file, unused_lock)
+    }
+
+    /// Applies the complete transactions in `bytes`, which are the content of `file`.
+    fn replay(data_dir: &Path, bytes: &[u8], file: File, lock: File) -> Result<Self> {
         let mut journal = Self {
             data_dir: data_dir.to_owned(),
-            file: options
-                .open(data_dir.join(JOURNAL_FILE))
-                .map_err(io_error)?,
+            file,
             length: 0,
             record_count: 0,
             position_bytes: 0,
@@ -194,18 +218,12 @@ impl Journal {
             lock,
         };
 
-        let mut rest = &bytes[..];
+        let mut rest = bytes;
         while let Some((payload, tail)) = split_transaction(rest) {
             let records = decode_records(payload).ok_or_else(|| unsupported_error(data_dir))?;
             journal.apply_transaction(records, (rest.len() - tail.len()) as u64);
             rest = tail;
         }
-        if !rest.is_empty() {
-            // Cut off the invalid tail. Otherwise a new transaction could overwrite just its first
-            // part, and make the old transactions behind that part readable again.
-            journal.file.set_len(journal.length).map_err(io_error)?;
-        }
-        journal.compact_if_stale()?;
         Ok(journal)
     }
 

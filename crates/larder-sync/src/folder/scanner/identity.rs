@@ -4,7 +4,7 @@ use crate::folder::entry::{EntryStat, is_known_id};
 use crate::folder::root::LocalRoot;
 use larder_core::{Name, NodeId, Result};
 use larder_policy::folder_sync::path::name;
-use larder_policy::folder_sync::{ItemId, TreePath};
+use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::is_backup_name;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -33,6 +33,41 @@ impl<'a> Arrivals<'a> {
     /// example, `mv a b` is a rename, whereas `mv a a~` begins a save.
     pub(crate) fn is_renamed(&self, id: ItemId, from: &[u8]) -> bool {
         self.path_of(id).is_some_and(|to| is_rename(from, to))
+    }
+}
+
+/// What a path holds now, compared with the item that was recorded for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Unchanged,
+    /// The item has changed, but has kept its inode.
+    Edited,
+    /// Another item has the path. Without inodes to compare, any changed item may be another one.
+    Replaced,
+    Gone,
+    /// The path cannot be read, or another file system hides it.
+    Unknown,
+}
+
+impl Presence {
+    pub(in crate::folder) fn of(root: &LocalRoot, path: &[u8], recorded: &ChangeToken) -> Self {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        let found = match root.entry(path).and_then(|entry| entry.stat()) {
+            Ok(stat) if root.is_same_file_system(&stat) => stat.change_token,
+            Err(e) if matches!(e.kind(), NotFound | NotADirectory) => return Self::Gone,
+            _ => return Self::Unknown,
+        };
+
+        let content = |token: &ChangeToken| (token.size_bytes, token.mtime, token.ctime);
+        if root.is_other_item(recorded.id, found.id) {
+            Self::Replaced
+        } else if content(&found) == content(recorded) {
+            Self::Unchanged
+        } else if is_known_id(recorded.id) {
+            Self::Edited
+        } else {
+            Self::Replaced
+        }
     }
 }
 

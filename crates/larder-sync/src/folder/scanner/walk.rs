@@ -98,6 +98,20 @@ impl Scanner<'_> {
         })
     }
 
+    /// Reads the ignore file of a listed folder, which [`Scanner::compare`] then applies.
+    ///
+    /// # Errors
+    /// `Invalid` or `TooLarge` if the file cannot work. The folder must not be compared then.
+    pub(in crate::folder) fn read_ignore_file(
+        &self,
+        listing: &Listing<'_>,
+    ) -> larder_core::Result<()> {
+        let id = listing.stat.change_token.id;
+        self.filter
+            .ignore_files
+            .enter(self.root, listing.path, id, &listing.names)
+    }
+
     /// Reports each name in `listing` or in `baseline`, which must be sorted by name. A name that
     /// appears or disappears meanwhile is left to the next scan.
     ///

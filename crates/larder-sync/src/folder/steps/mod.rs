@@ -17,7 +17,9 @@ use super::round::Round;
 use super::summary::is_server_failure;
 use super::writer::{node_name, not_a_save, parked_node};
 use crate::outbox::mark_revived_step;
-use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
+use larder_core::{
+    Error, ErrorKind, Location, NameChange, NodeId, OutboxStep, Removal, Result, Timestamp,
+};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, parent};
 use larder_policy::folder_sync::{
@@ -367,6 +369,7 @@ impl Round<'_> {
             return Ok(());
         }
         self.record_gone(Side::Local, &paths)?;
+        self.remember_linked(&paths)?;
 
         let arrivals = local_arrivals(self.rows);
         let mut changes = Vec::new();
@@ -396,6 +399,8 @@ impl Round<'_> {
                 && arrivals.is_renamed(base.local.id, &path)
             {
                 entry.name_changes.push(not_a_save(node));
+            } else if let Some(timing) = self.absences.lock().timing(node) {
+                entry.name_changes.push(NameChange { node, timing });
             }
             changes.push(ServerChange {
                 entry,
@@ -429,6 +434,7 @@ impl Round<'_> {
             if side == Side::Local
                 && let SideState::Present(occupant) = &row.local
                 && !occupant.content.is_folder()
+                && gone.local_mark != Some(LocalMark::KeptOnServer)
             {
                 // Remember the ctime of any item that has replaced the old one. As long as that
                 // ctime is unchanged, the user has not restored the old item.
@@ -476,11 +482,17 @@ impl Round<'_> {
                     _ => summary.sent += 1,
                 }),
                 // A deleted folder is kept if it still contains excluded items.
-                Err(error)
-                    if error.kind() == ErrorKind::NotEmpty
-                        && self.rows[&change.path].local == SideState::Gone =>
-                {
-                    kept_folders.push(&change.path);
+                Err(error) if error.kind() == ErrorKind::NotEmpty => {
+                    let row = &self.rows[&change.path];
+                    if row.base.is_some()
+                        && matches!(change.on_success[0], JournalRecord::Forgotten(_))
+                    {
+                        kept_folders.push(&change.path);
+                    }
+                    // A file that has taken the folder's name cannot be sent.
+                    if row.local != SideState::Gone {
+                        self.handle_rejection(change, error)?;
+                    }
                 }
                 Err(error) => self.handle_rejection(change, error)?,
             }
