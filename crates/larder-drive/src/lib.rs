@@ -112,10 +112,10 @@ pub use drive::upload::{
 pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
-pub use history::{IGNORED_XATTR, 
-    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, HasLink, History, Moment,
-    PastPage, Problem, Problems, RestorePoint, Restored, Thinning, UndoAction, UndoReport,
-    UndoneChange, VersionEntry, is_temporary_name,
+pub use history::{
+    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, HasLink, History,
+    IGNORED_XATTR, Moment, PastPage, Problem, Problems, RestorePoint, Restored, Thinning,
+    UndoAction, UndoReport, UndoneChange, VersionEntry, is_temporary_name,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

@@ -14,6 +14,7 @@
 use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
 use super::hashes::BackgroundHasher;
+use super::hidden_files::{HiddenFiles, HidingCatalog};
 use super::holds::HistoryHolds;
 use super::media::Media;
 use super::media::timeline::Timeline;
@@ -110,6 +111,8 @@ pub(crate) struct PastViews {
     pub(crate) views: BTreeMap<Timestamp, Weak<Drive>>,
     /// Shared by all views, and freed with the last one.
     pub(crate) removed_names: Weak<RemovedNames>,
+    /// Keeps `removed_names` once something other than a view has needed it.
+    kept_names: Option<Arc<RemovedNames>>,
 }
 
 /// Whether a drive runs on a server or on a device.
@@ -385,6 +388,24 @@ impl Drive {
         )
     }
 
+    /// Returns a view of this drive without the files that `hidden` hides. The view shares locks,
+    /// commits and content with this drive.
+    pub fn hiding(&self, hidden: Arc<dyn HiddenFiles>) -> Arc<Self> {
+        let catalog = HidingCatalog {
+            inner: self.shared_catalog(),
+            hidden: hidden.clone(),
+        };
+        let tree = Tree::new(Arc::new(catalog), self.placements().cloned());
+        Arc::new(Self {
+            project: self.project.clone(),
+            commits: self.commits.for_view(tree.catalog().clone()),
+            listing: self.listing.for_view(tree.clone()).hiding(hidden),
+            search: self.search.for_view(tree.clone()),
+            tree,
+            fetch_meter: None,
+        })
+    }
+
     /// Returns the same view, with [readers](Drive::reader) that ask `meter` before they fetch an
     /// offloaded chunk. Views that are derived from the result are not metered.
     pub fn metered(&self, meter: FetchMeter) -> Arc<Self> {
@@ -527,6 +548,23 @@ impl Drive {
     /// Returns the open views of this project's past.
     pub(crate) fn past_views(&self) -> &Mutex<PastViews> {
         &self.project.past_views
+    }
+
+    /// Returns the index of the names that nodes have lost. It stays in memory from now on, unless
+    /// another project needs the room.
+    pub(crate) fn removed_names(&self) -> Arc<RemovedNames> {
+        let mut open = self.project.past_views.lock();
+        let names = open.removed_names.upgrade().unwrap_or_else(|| {
+            let unfiltered = self.project.retention.catalog.clone();
+            RemovedNames::new(
+                unfiltered,
+                self.clock().clone(),
+                self.removed_names_memory(),
+            )
+        });
+        open.removed_names = Arc::downgrade(&names);
+        open.kept_names = Some(names.clone());
+        names
     }
 
     /// Returns a writer through which an upload takes turns with the other uploads of all projects.

@@ -11,6 +11,7 @@ mod entries;
 mod index;
 mod natural;
 
+use super::hidden_files::HiddenFiles;
 use crate::indexing::{INDEXING_TIMEOUT, lock_index};
 use crate::names::is_clutter;
 use crate::{Media, MonthCounts, Tree};
@@ -91,6 +92,8 @@ pub struct Listing {
     server_catalog: Option<Arc<dyn Catalog>>,
     index_cache: Arc<FolderIndexCache>,
     media: Arc<Media>,
+    /// The files that `tree` hides individually, if any.
+    hidden: Option<Arc<dyn HiddenFiles>>,
 }
 
 impl Listing {
@@ -105,17 +108,27 @@ impl Listing {
             server_catalog,
             index_cache,
             media: media.clone(),
+            hidden: None,
         }
     }
 
     /// Returns a listing for a view of the drive, which lists only what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
-        Self::new(
+        Self {
             tree,
-            self.server_catalog.clone(),
-            self.index_cache.clone(),
-            &self.media,
-        )
+            server_catalog: self.server_catalog.clone(),
+            index_cache: self.index_cache.clone(),
+            media: self.media.clone(),
+            hidden: self.hidden.clone(),
+        }
+    }
+
+    /// Returns a listing whose totals and offsets do not count the files that `hidden` hides.
+    pub(super) fn hiding(self, hidden: Arc<dyn HiddenFiles>) -> Self {
+        Self {
+            hidden: Some(hidden),
+            ..self
+        }
     }
 
     /// Returns up to `limit` entries of a folder.
@@ -139,6 +152,14 @@ impl Listing {
                 "only a server supports paginated listings",
             ));
         };
+
+        // All views share the indexes, which therefore include hidden files.
+        if let Some(hidden) = &self.hidden
+            && hidden.may_hide_in(folder)?
+        {
+            let visible = self.tree.entries(folder).collect::<Result<Vec<_>>>()?;
+            return self.page_of(&visible, order, start, limit);
+        }
 
         let has_dates_taken = order.by == SortBy::TakenAt;
         let key = IndexedFolder {
