@@ -8,6 +8,7 @@
 //! | [`users`] | users and devices in raw tables | before the services are opened |
 //! | [`documents`] | links and favorites that do not follow saves | after that, in each project |
 //! | [`trash`] | trash folders | likewise, and again when a device has sent such entries |
+//! | [`photos`] | shared photos that are not tied to their originals | in each project, only once |
 //! | [`saves`] | history without records of saves | with a commit of `trash` |
 //!
 //! Every step recognizes old data by its layout, and every commit leaves a state from which the
@@ -15,6 +16,7 @@
 
 pub(crate) mod directory;
 mod documents;
+mod photos;
 mod saves;
 pub(crate) mod settings;
 #[cfg(test)]
@@ -32,7 +34,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The number of the newest set of catalog migrations. Raise it to run them all once more.
-const LATEST: u32 = 1;
+const LATEST: u32 = 2;
+/// The set that includes [`photos`], which must not run again: it would mistake the user's own files
+/// for copies.
+const WITH_PHOTOS: u32 = 2;
 /// The maximum number of kept items that the list of problems names.
 const MAX_LISTED: usize = 20;
 
@@ -171,11 +176,15 @@ fn migrate_projects(services: &Services) -> Result<Vec<String>> {
     let home = services.home();
     let mut kept = users::unreadable(home.catalog())?;
     let links = documents::linked_nodes(services.records())?;
+    let are_photos_tied = Progress::read(home.catalog()).done >= WITH_PHOTOS;
 
     // One project must not hold up the others.
     let mut result = Ok(());
     services.drives().for_each_project(|project, drive| {
         let linked = links.get(&project.number).map_or(&[][..], Vec::as_slice);
+        if !are_photos_tied && let Err(error) = photos::tie_selections(services, project, &drive) {
+            result = Err(error.context(&project.name));
+        }
         match documents::track(&drive, linked).and_then(|()| trash::migrate(&drive, home)) {
             Ok(trashes) => {
                 let describe = |trash| format!("the files in {}/{trash}", project.name);

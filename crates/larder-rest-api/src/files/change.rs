@@ -14,7 +14,7 @@ use larder_drive::{
     Actor, CopyDepth, Destination, Drive, MoveRequest, WriteTarget, check_overwrite,
     expect_unchanged, is_within, retry_on_conflict,
 };
-use larder_rest_proto::time;
+use larder_rest_proto::{MovedHistory, time};
 use larder_services::{Caller, Mover, ProjectAction, ProjectHandle, Services, UploadDestination};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Expect, Op};
@@ -62,6 +62,7 @@ pub(super) struct AppliedChange {
     pub(super) id: Option<NodeId>,
     pub(super) deleted_id: Option<String>,
     pub(super) has_left_changes: bool,
+    pub(super) history: Option<MovedHistory>,
 }
 
 impl AppliedChange {
@@ -74,6 +75,7 @@ impl AppliedChange {
             id: Some(id),
             deleted_id: None,
             has_left_changes: false,
+            history: None,
         }
     }
 
@@ -93,6 +95,7 @@ impl AppliedChange {
             id: None,
             deleted_id: None,
             has_left_changes: false,
+            history: None,
         }
     }
 
@@ -287,7 +290,8 @@ impl<'a> Change<'a> {
                 let moves = self.writer.services.moves();
                 let moved = moves.undo(self.mover(), self.writer.handle, &location)?;
                 Ok(AppliedChange {
-                    has_left_changes: moved.left_changes_since.is_some(),
+                    has_left_changes: moved.has_left_changes,
+                    history: Some(moved.history),
                     ..AppliedChange::new(200, &path, moved.node)
                 })
             }
@@ -498,6 +502,12 @@ impl<'a> Change<'a> {
             .copier_from(self.drive, &dest_actor)
             .with_permission_check(&permission);
         let copy = copier.copy(node.id, CopyDepth::Infinity, dest.destination())?;
+
+        self.writer.services.shares().copies().record(
+            (self.writer.handle.number, &node),
+            (dest_project.number, &copy),
+            &dest.path,
+        )?;
         Ok(AppliedChange::new(201, &dest.path, copy.id).with_current_version(&dest_project.drive))
     }
 
@@ -520,8 +530,11 @@ impl<'a> Change<'a> {
         let projects = (self.writer.handle, dest_project);
         let moves = self.writer.services.moves();
         let moved = moves.move_entry(self.mover(), projects, &request)?;
-        Ok(AppliedChange::new(200, &dest.path, moved.node)
-            .with_current_version(&dest_project.drive))
+        let applied = AppliedChange {
+            history: Some(moved.history),
+            ..AppliedChange::new(200, &dest.path, moved.node)
+        };
+        Ok(applied.with_current_version(&dest_project.drive))
     }
 
     fn mover(&self) -> Mover<'_> {
@@ -663,6 +676,7 @@ impl<'a> Change<'a> {
                 id: current.map(|current| current.id),
                 deleted_id: None,
                 has_left_changes: false,
+                history: None,
                 change_token: None,
             });
         }

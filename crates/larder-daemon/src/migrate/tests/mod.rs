@@ -3,6 +3,7 @@
 
 mod directory;
 mod interrupted;
+mod photos;
 mod trash;
 mod users;
 
