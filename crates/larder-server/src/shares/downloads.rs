@@ -6,6 +6,8 @@
 //! a browser keep its first address when it changes networks. Partial transfers through a link are
 //! added up until they amount to a download, whatever their address and content, because a file's
 //! bytes are also available in the archive of each folder above it.
+//!
+//! Once a link is used up, a client can finish its download, but cannot repeat it.
 
 use crate::auth::cookie;
 use crate::auth::login_limiter::network;
@@ -52,8 +54,7 @@ pub(crate) struct DownloadCounter {
     /// When each download was counted, keyed by [`DownloadKey::client`].
     counted_at: Mutex<HashMap<Hash, Tick>>,
     /// The bytes sent since the last counted download, keyed by [`DownloadKey::link`] and by
-    /// [`DownloadKey::content`]. For parcels (one-time links), bytes are also tracked by
-    /// [`DownloadKey::client`].
+    /// [`DownloadKey::content`], and all bytes sent to a client, keyed by [`DownloadKey::client`].
     sent_bytes: Mutex<HashMap<Hash, u64>>,
     /// Serializes the counting for each link.
     locks: KeyedLocks,
@@ -244,6 +245,19 @@ impl DownloadCounter {
             .lock()
             .get(&download.client)
             .is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
+    }
+
+    /// Returns true if the response with these `headers` continues a counted download.
+    ///
+    /// A client may start over until it has been sent the whole file. After that, it may still ask
+    /// for a later part, because sent bytes can get lost in the buffers of a proxy or the network.
+    pub(crate) fn is_resumed(&self, download: &DownloadKey, headers: &HeaderMap) -> bool {
+        let sent_bytes = self.sent_bytes.lock().get(&download.client).copied();
+        let is_incomplete = sent_bytes.unwrap_or_default() < file_size(headers);
+        let is_later_part = headers
+            .get(header::CONTENT_RANGE)
+            .is_some_and(|range| !range.as_bytes().starts_with(b"bytes 0-"));
+        self.is_counted(download) && (is_incomplete || is_later_part)
     }
 
     /// Counts a download for the link `link_id` by calling `count`, unless it has already been

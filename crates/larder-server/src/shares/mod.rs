@@ -101,7 +101,12 @@ impl Shares {
         };
         match result {
             Ok(response) => page.render(response),
-            Err(error) if error.kind() == ErrorKind::NotFound => page.render(invalid_link_page()),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                // The code tells the web app whether the link has ended, or only a file is gone.
+                let mut response = invalid_link_page();
+                response.extensions_mut().insert(error.code());
+                page.render(response)
+            }
             Err(error) => {
                 tracing::warn!(link = id, %error, "share link request failed");
                 rejection_response(&Rejection::Busy)
@@ -185,12 +190,21 @@ impl Shares {
             return Ok(rejection_response(&rejection));
         }
 
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_permitted_read = is_read && link.kind.allows_read();
+        // If the link accepts no uploads, `show` gets every request, and rejects all but reads.
+        let is_upload = !is_permitted_read && link.kind.allows_upload();
+
         let queue = self.service.queue(&link.id);
         let (share_target, sender) = {
             let services = self.auth.services().clone();
             let link = link.clone();
             let open = move || {
-                let target = services.shares().open(&link)?;
+                let target = if is_upload {
+                    services.shares().open_for_upload(&link)?
+                } else {
+                    services.shares().open(&link)?
+                };
                 let sender = services.accounts().display_name(&link.creator)?;
                 Ok::<_, Error>((target, sender))
             };
@@ -204,9 +218,7 @@ impl Shares {
                 .await;
             match is_admitted {
                 Ok(true) if !is_password_submission(&request) => {}
-                Ok(false) if link.downloads_left == Some(0) => {
-                    return Err(Error::not_found("no downloads are left"));
-                }
+                Ok(false) if link.downloads_left == Some(0) => return Err(unknown_link()),
                 // The client still has to enter the password, or is submitting the form again,
                 // which happens if an admitted user navigates back to it.
                 Ok(_) => return Ok(self.passwords.prompt(request, &link, client).await),
@@ -247,10 +259,7 @@ impl Shares {
             has_download_limit: link.downloads_left.is_some(),
         };
 
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let is_permitted_read = is_read && link.kind.allows_read();
-        // If the link accepts no uploads, `show` gets every request, and rejects all but reads.
-        if is_permitted_read || !link.kind.allows_upload() {
+        if !is_upload {
             return self.show(request, shared, &link, client.address).await;
         }
         if upload_bytes_left == 0 {
@@ -300,25 +309,25 @@ impl Shares {
         }
         let mut response = self.service.show(parts, shared).await.map(Body::new);
 
+        // A link that is used up only lets its recipients finish their downloads.
+        let download_key = downloads::download_key(link, address, response.headers());
+        let is_resumed = download_key
+            .is_some_and(|download| self.downloads.is_resumed(&download, response.headers()));
+        if link.downloads_left == Some(0) && !is_resumed {
+            return Err(unknown_link());
+        }
         if response.status() == StatusCode::NOT_FOUND {
             return Err(Error::not_found("not found"));
         }
 
-        // A download that has already been counted may continue even if it was the last one.
-        let download_key = downloads::download_key(link, address, response.headers());
-        if let Some(remaining) = link.downloads_left
-            && !download_key.is_some_and(|download| self.downloads.is_counted(&download))
-        {
-            if remaining == 0 {
-                return Err(Error::not_found("not found"));
-            }
-            if is_get && let Some(download) = download_key {
-                response = self.count_download(response, download, link);
-            }
+        let download = match download_key {
+            Some(download) if is_get && link.downloads_left.is_some() => download,
+            _ => return Ok(response),
+        };
+        if !self.downloads.is_counted(&download) {
+            response = self.count_download(response, download, link);
         }
-        let is_limited_download = is_get && link.downloads_left.is_some() && download_key.is_some();
-        if is_limited_download
-            && first_address.is_none()
+        if first_address.is_none()
             && let Some(cookie) = downloads::address_cookie(services, link, &link_path, address)
         {
             response = (AppendHeaders([(header::SET_COOKIE, cookie)]), response).into_response();
@@ -326,19 +335,12 @@ impl Shares {
 
         // A parcel is a one-time link. Its download must be counted before it expires, because
         // counting fails afterward, so this wrapper goes around the counting one.
-        let is_parcel = link.parcel_version.is_some();
-        if is_get
-            && is_parcel
-            && let Some(download) = download_key
-        {
-            response = self.expire_after_download(response, download, link);
-        }
-        Ok(response)
+        Ok(self.track_progress(response, download, link))
     }
 
-    /// Wraps a response so that the parcel (a one-time link) expires once the client has received
-    /// the whole file.
-    fn expire_after_download(
+    /// Wraps a response so that its bytes count toward the client's download. A parcel (a one-time
+    /// link) expires once the client has received the whole file.
+    fn track_progress(
         &self,
         response: Response,
         download: DownloadKey,
@@ -354,6 +356,9 @@ impl Shares {
             download,
             &parts.headers,
             move || {
+                if !link.is_parcel() {
+                    return;
+                }
                 let services = services.clone();
                 let link = link.clone();
                 // If this fails, the parcel still expires at its regular time.

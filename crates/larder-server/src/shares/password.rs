@@ -17,7 +17,7 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use http::header::{self, HeaderMap};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
-use larder_core::Timestamp;
+use larder_core::{ErrorCode, Timestamp};
 use larder_drive::Clock;
 use larder_services::{Services, ShareLink};
 use larder_system::base_path::BasePath;
@@ -198,5 +198,9 @@ fn password_page(problem: Option<&str>) -> Response {
          <label>Password <input name=\"password\" type=\"password\" required autofocus></label>\n\
          <button>Open</button>\n</form>\n"
     );
-    page(StatusCode::FORBIDDEN, &content)
+    let mut response = page(StatusCode::FORBIDDEN, &content);
+    response
+        .extensions_mut()
+        .insert(ErrorCode::InvalidCredentials);
+    response
 }
