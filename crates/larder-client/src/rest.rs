@@ -19,6 +19,8 @@ const PAGE_SIZE: usize = 1000;
 /// The header that requests a session of only 10 minutes. The session is kept short because its
 /// cookie will be stored on disk.
 const BRIEF_SESSION: HeaderName = HeaderName::from_static("larder-brief");
+/// Names the device whose commands use that session.
+const SESSION_DEVICE: HeaderName = HeaderName::from_static("larder-session-device");
 
 impl ApiClient {
     /// Sends this device's status report, and returns the user's pending commands.
@@ -121,12 +123,17 @@ impl ApiClient {
     }
 
     /// Logs in with the given JSON-encoded credentials and returns the session, so that the user
-    /// only types the password once for several commands.
+    /// only types the password once for several commands. Share links that are created in the
+    /// session belong to the device with the ID `device`.
     ///
     /// # Errors
     /// `Denied` for wrong credentials or a missing second factor code; connection errors.
-    pub fn login(&self, login: Vec<u8>) -> Result<Session> {
-        let headers = [(header::CONTENT_TYPE, JSON), (BRIEF_SESSION, "true")];
+    pub fn login(&self, login: Vec<u8>, device: &str) -> Result<Session> {
+        let headers = [
+            (header::CONTENT_TYPE, JSON),
+            (BRIEF_SESSION, "true"),
+            (SESSION_DEVICE, device),
+        ];
         let options = CallOptions::default();
         let path = "/api/auth/login";
         self.block_on(async {

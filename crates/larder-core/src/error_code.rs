@@ -94,6 +94,8 @@ error_codes! {
         "The link has expired, has been used or revoked, or never existed.";
     LinkFull = "link-full", "The upload link has already received its limit of `max` files.";
     LinkTrafficLimit = "link-traffic-limit", "The link has used up its budget for offloaded files.";
+    UploadsWouldBeReadable = "uploads-would-be-readable",
+        "The link would show what guests have added to the folder `name` through an upload-only link. Ask the user, and repeat the request with `reveal_uploads`.";
 
     // Devices and the change feed.
     DeviceTooOld = "device-too-old",

@@ -72,7 +72,9 @@ impl RegisteredServer {
         let user = &self.user;
         let connection = self.connection_with(&Credentials::Password(user, password))?;
         let body = json!({ "user": user, "password": password, "code": code }).to_string();
-        let session = connection.login(body.into_bytes())?;
+        // A device that was revoked cannot ask for its ID, but the password still works.
+        let device = self.id_on_server().unwrap_or_default();
+        let session = connection.login(body.into_bytes(), &device)?;
 
         let Session { cookie, csrf_token } = session.clone();
         let until_s =

@@ -39,6 +39,10 @@ pub struct Share {
     /// The current path of the shared file or folder. Empty for the whole project, and null if the
     /// target was deleted.
     pub path: Option<String>,
+    /// Where the target was last, if `path` is null. Only the link's creator gets this, and only
+    /// while the history has the target.
+    #[serde(default)]
+    pub former_path: Option<String>,
     /// True if the target is a folder.
     pub is_folder: bool,
     #[serde(deserialize_with = "words::known")]
@@ -67,9 +71,14 @@ pub struct Share {
     /// that may create links. Otherwise null.
     pub link: Option<String>,
     /// True if the link does not work at the moment, because its target is deleted, it has expired
-    /// or has no downloads left, or its creator may no longer share.
+    /// or has no downloads left, the login that made it was removed, or its creator may no longer
+    /// share.
     #[serde(default)]
     pub inactive: bool,
+    /// How many shared photos in the link's folder its guests no longer see, because the originals
+    /// were deleted, edited or moved to another project.
+    #[serde(default)]
+    pub withdrawn: u64,
     /// How many times the link has been opened.
     pub opened: u64,
     /// When the link was last opened, or null if never.
@@ -85,8 +94,15 @@ pub struct NewShare {
     pub path: String,
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
-    /// When the link expires: an RFC 3339 time, or a duration such as `7d`.
-    pub expires: Option<String>,
+    /// When the link expires: an RFC 3339 time, or a duration such as `7d`. Defaults to 30 days.
+    /// Null makes the link valid until it is removed.
+    #[serde(
+        default,
+        deserialize_with = "words::given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<String>)]
+    pub expires: Option<Option<String>>,
     /// The password required to open the link, 8 to 1,024 bytes.
     pub password: Option<String>,
     /// The maximum number of downloads.
@@ -97,9 +113,13 @@ pub struct NewShare {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upload_bytes: Option<u64>,
     /// If true, creates a one-time link to a file. The file is deleted after one download or at
-    /// `expires`, which defaults to one hour from now.
+    /// `expires`, which is one hour from now if it is omitted or null.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parcel: Option<bool>,
+    /// Confirms that the link may show files that guests have added through an upload-only link.
+    /// Without it, such a request fails with the code `uploads-would-be-readable`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reveal_uploads: Option<bool>,
 }
 
 /// A request to update a share link. Omitted fields are left unchanged.
@@ -136,6 +156,10 @@ pub struct ShareUpdate {
     pub files: Option<u64>,
     /// The total size of the files that visitors can upload in bytes.
     pub upload_bytes: Option<u64>,
+    /// Confirms that the link may show files that guests have added through an upload-only link.
+    /// Without it, such a request fails with the code `uploads-would-be-readable`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reveal_uploads: Option<bool>,
 }
 
 /// A newly created share link.

@@ -58,6 +58,9 @@ pub struct TokenEntry {
     pub expires: Option<String>,
     /// The most recent use, or null if the token has never been used.
     pub last_used: Option<TokenUse>,
+    /// The number of share links that were made with the token, and end if the caller revokes it.
+    #[serde(default)]
+    pub links: u64,
     /// True if the device runs a release of Larder that is too old for this server, and cannot
     /// send its changes. Omitted otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

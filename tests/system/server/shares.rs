@@ -264,7 +264,7 @@ fn upload_link_accepts_files_without_listing_them() {
             "{method}"
         );
     }
-    let (_, link) = share(&env, &["home/inbox", "--both"]);
+    let (_, link) = share(&env, &["home/inbox", "--both", "--reveal-uploads"]);
     let sent = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
     assert_eq!(
         sent, "a (4).txt\n201",
@@ -580,16 +580,6 @@ fn share_list_shows_the_links_that_reach_a_path() {
     assert_eq!(list("home/trip/a b")[0]["id"], created["id"]);
     assert_eq!(list("home")[0]["id"], created["id"]);
     assert_eq!(list("home/diary"), json!([]));
-    server.stop();
-}
-
-#[test]
-fn links_expire_by_default() {
-    let env = TestEnv::new();
-    let server = env.start();
-    server.client().ok("PUT", "/dav/home/letter", &[], b"text");
-    assert!(share(&env, &["home/letter"]).0["expires"].is_string());
-    assert!(share(&env, &["home/letter", "--expires", "never"]).0["expires"].is_null());
     server.stop();
 }
 

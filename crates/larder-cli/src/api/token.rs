@@ -5,7 +5,7 @@ use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::{format_expiry, parse_expiry};
 use crate::context::CliContext;
 use crate::escape;
-use crate::output::{Fields, Table};
+use crate::output::{Fields, Table, count};
 use clap::{Args, Subcommand, ValueEnum};
 use larder_core::Result;
 use larder_core::percent::encoded;
@@ -72,6 +72,9 @@ enum AccessCommand {
     Remove {
         /// ID of the app password or device, as shown by `larder access list`
         id: String,
+        /// Keep the share links that were made with it, which end otherwise
+        #[arg(long)]
+        keep_links: bool,
     },
 }
 
@@ -126,7 +129,7 @@ impl AccessArgs {
                     server.request("PATCH", &token_path(&id), Some(json!(TokenChange { name })))?;
                 context.show(&renamed, |_: Value| format!("Renamed {id}\n"))?;
             }
-            AccessCommand::Remove { id } => remove(context, &server, &id)?,
+            AccessCommand::Remove { id, keep_links } => remove(context, &server, &id, keep_links)?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -153,9 +156,32 @@ pub fn all_tokens(
 }
 
 /// Revokes a device or an app password.
-fn remove(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
-    server.request("DELETE", &token_path(id), None)?;
-    context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))
+fn remove(context: &CliContext, server: &ApiServer, id: &str, keep_links: bool) -> Result<()> {
+    let mut path = token_path(id);
+    let mut ended_links = 0;
+    if keep_links {
+        path += "?keep_links=true";
+    } else {
+        ended_links = count_links(server, id);
+    }
+    server.request("DELETE", &path, None)?;
+
+    let mut text = format!("Removed {id}\n");
+    if ended_links > 0 {
+        text += &format!("Ended {} made with it\n", count(ended_links, "share link"));
+    }
+    context.show(&json!({ "id": id }), |_: Value| text)
+}
+
+/// Returns how many share links end with the token that has this ID or name. An error counts as
+/// none, because it must not keep the user from revoking the token.
+fn count_links(server: &ApiServer, id: &str) -> u64 {
+    let mut tokens = all_tokens(server, None, None).unwrap_or_default();
+    tokens.retain(|token| token.entry.id.eq_ignore_ascii_case(id) || token.entry.name == id);
+    match &tokens[..] {
+        [only] => only.entry.links,
+        _ => 0,
+    }
 }
 
 fn format_created(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> String {

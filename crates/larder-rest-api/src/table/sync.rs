@@ -34,7 +34,8 @@ const REMOVE_DEVICE: Endpoint = Endpoint::new(
 )
 .summary(
     "Removes a device and revokes its token. `current` refers to the device making the request.",
-);
+)
+.query(&[tokens::KEEP_LINKS]);
 
 const LIST_UPLOADS: Endpoint = Endpoint::new("GET", "/api/uploads", Writer, unfinished::list)
     .summary("Lists the caller's unfinished uploads.")

@@ -128,7 +128,7 @@ impl Logins {
             identity_id: session.and_then(|session| session.identity_id.clone()),
             passkey_id: session.and_then(|session| session.passkey_id.clone()),
             link_id: Some(id.clone()),
-            is_brief: false,
+            ..SessionOrigin::default()
         };
         let caller = Caller {
             client: client.clone(),

@@ -31,6 +31,11 @@ pub struct BrowserSession {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "passkey")]
     pub(crate) passkey_id: Option<String>,
+    /// The ID of the device whose commands use the session, if any. The share links that they create
+    /// belong to that device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "device")]
+    pub(crate) device_id: Option<String>,
     /// True if the session was created from a login link, which does not count as recent
     /// authentication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -33,6 +33,14 @@ pub struct ShareLink {
     /// is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
+    /// The ID of the session, device or app password that created the link, unless that was an
+    /// [`app`](ShareLink::app). `None` if the request had only the password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_with: Option<String>,
+    /// True once the link has ended with the login that created it. The record stays, so that the
+    /// creator can see that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ended: bool,
     /// The secret, encrypted for this link, so that its creator can copy it again. `None` for a
     /// link of 62f1a01b, which stored only the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,6 +87,11 @@ impl ShareLink {
     pub(crate) const BY_CREATOR: u8 = 0;
     /// The index of share links by ID.
     pub(crate) const BY_ID: u8 = 1;
+
+    /// Returns the ID of the session, device or app password that created the link, if it is known.
+    pub(crate) fn login(&self) -> Option<&str> {
+        self.app.as_deref().or(self.made_with.as_deref())
+    }
 
     /// Returns true for a one-time link, whose file is deleted when the link expires.
     pub fn is_parcel(&self) -> bool {

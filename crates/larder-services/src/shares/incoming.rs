@@ -149,15 +149,21 @@ impl ShareLinks {
         })
     }
 
+    /// Returns how many files have been uploaded through a link to the project of `drive`.
+    pub(super) fn upload_count(&self, link: &ShareLink, drive: &Drive) -> Result<u64> {
+        let records = self.records.with_catalog(drive.shared_catalog());
+        Ok(records.guard(&file_counter(link))?.record.count)
+    }
+
     /// Returns how many more bytes a link accepts, or 0 if it accepts no more files.
     pub(super) fn upload_bytes_left(&self, link: &ShareLink, drive: &Drive) -> Result<u64> {
         if !link.kind.allows_upload() {
             return Ok(0);
         }
-        let records = self.records.with_catalog(drive.shared_catalog());
-        if records.guard(&file_counter(link))?.record.count >= file_limit(link) {
+        if self.upload_count(link, drive)? >= file_limit(link) {
             return Ok(0);
         }
+        let records = self.records.with_catalog(drive.shared_catalog());
         let published = records.guard(&byte_counter(link))?.record.count;
         let received = self
             .received

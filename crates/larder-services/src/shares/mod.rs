@@ -3,20 +3,27 @@
 //!
 //! This module creates and removes links. `listing` lists them, `update` updates them, `target`
 //! resolves their targets, `incoming` publishes uploaded files, and `parcels` removes expired ones.
+//! `hidden_uploads` asks before uploads become readable, `logins` ends the links of a lost device,
+//! and `copies` ties shared photos to their originals.
 //!
 //! A link only works while its creator may share the project's files, and an app's link only until
 //! the app is revoked. When a member leaves the project, their links are removed, so that a later user
 //! with the same name cannot inherit them.
 //! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
+mod copies;
 mod fetch_budget;
+mod hidden_uploads;
 mod incoming;
 mod listing;
+mod logins;
 mod parcels;
 mod target;
 mod update;
 
+pub use copies::{ProjectFile, SELECTIONS_FOLDER, SharedCopies};
 pub(crate) use incoming::over_upload_limit;
+pub use logins::LinkFate;
 pub use target::{ShareTarget, unknown_link};
 
 use crate::access::{Access, ProjectAction, authorize};
@@ -29,7 +36,9 @@ use crate::records::{
 };
 use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
-use larder_core::{DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
+use larder_core::{
+    DAY_NS, DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
+};
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::NewShare;
 use larder_store::catalog::RecordRange;
@@ -39,6 +48,8 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+/// How many days a link lasts, unless its creator chooses otherwise.
+pub const DEFAULT_LINK_DAYS: i64 = 30;
 /// The maximum number of share links per project.
 const MAX_SHARES_PER_PROJECT: u64 = 1000;
 
@@ -52,6 +63,7 @@ pub struct ShareLinks {
     callers: Arc<Callers>,
     drives: Arc<Drives>,
     access: Arc<Access>,
+    copies: SharedCopies,
     /// The prefix of link URLs.
     public_url: String,
     /// When each client's last visit was counted.
@@ -78,6 +90,7 @@ impl ShareLinks {
             callers: deps.callers.clone(),
             drives: deps.drives.clone(),
             access: deps.access.clone(),
+            copies: SharedCopies::new(deps),
             public_url: public_url.to_owned(),
             recent_visits: TokenUses::default(),
             upload_locks: KeyedLocks::default(),
@@ -87,13 +100,19 @@ impl ShareLinks {
         })
     }
 
+    /// Returns the service that ties shared photos to their originals.
+    pub fn copies(&self) -> &SharedCopies {
+        &self.copies
+    }
+
     /// Prepares a new share link. Returns the link and its secret, which only the creator can
     /// retrieve again.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an
     /// expiry in the past, a bad password, an upload link to a file, or a limit that allows
-    /// nothing; `Denied` if the project has 1,000 links; store errors.
+    /// nothing; `Denied` if the project has 1,000 links, or the link would reveal guests' uploads;
+    /// store errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -109,12 +128,18 @@ impl ShareLinks {
             files,
             upload_bytes,
             parcel,
+            reveal_uploads,
         } = new_share;
         let is_parcel = parcel.unwrap_or_default();
         let path = &DrivePath::from_text(path)
             .map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
-        let expires = self.records.parse_expiry(expires.as_deref())?;
+        let expires = match expires {
+            Some(Some(text)) => self.records.parse_expiry(Some(text))?,
+            _ if is_parcel => Some(self.records.expiry_after(parcels::PARCEL_LIFETIME_NS)),
+            Some(None) => None,
+            None => Some(self.default_expiry()),
+        };
 
         let handle = self
             .access
@@ -134,6 +159,9 @@ impl ShareLinks {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files, *upload_bytes)?;
+        if kind.allows_read() && *reveal_uploads != Some(true) {
+            self.check_uploads_stay_hidden(handle.number, &node)?;
+        }
 
         // Require the account and the membership to be unchanged, so that the commit fails and
         // creates no link if the member is removed concurrently.
@@ -176,6 +204,10 @@ impl ShareLinks {
         let (secret, key) = Token::generate_secret(self.random);
         let id = Token::new_id(self.random);
         let cipher = self.secrets_key.cipher()?;
+        let (app, made_with) = match caller.sharing_app() {
+            Some(app) => (Some(app), None),
+            None => (None, logins::login_of(caller)),
+        };
         let mut link = ShareLink {
             key,
             encrypted_secret: Some(cipher.encrypt(&secret_context(&id), secret.as_bytes())),
@@ -184,7 +216,9 @@ impl ShareLinks {
             node: document,
             kind,
             creator: caller.user.clone(),
-            app: caller.sharing_app().map(str::to_owned),
+            app: app.map(str::to_owned),
+            made_with: made_with.map(str::to_owned),
+            is_ended: false,
             created_at: self.clock.now(),
             known_removal: larder_drive::removal_time(catalog, document)?,
             expires,
@@ -201,9 +235,6 @@ impl ShareLinks {
         if is_parcel {
             link.parcel_version = Some(node.version);
             link.downloads_left = downloads.or(Some(1));
-            if expires.is_none() {
-                link.expires = Some(self.records.expiry_after(parcels::PARCEL_LIFETIME_NS));
-            }
         }
 
         let mut changes = RecordChanges::default();
@@ -217,6 +248,11 @@ impl ShareLinks {
             changes,
             records: self.records.clone(),
         })
+    }
+
+    fn default_expiry(&self) -> Timestamp {
+        let now = self.records.latest_now();
+        Timestamp(now.0.saturating_add(DEFAULT_LINK_DAYS * DAY_NS))
     }
 
     /// Revokes a share link. Members can revoke their own links, and owners can revoke any link.
@@ -309,8 +345,8 @@ impl ShareLinks {
             .all::<ShareLink>(Some(ShareLink::BY_CREATOR), &range)?
         {
             let record = &link.record;
-            let has_expired = self.records.has_expired(record.expires);
-            if record.app.is_none() && !record.is_parcel() && !has_expired {
+            let is_over = record.is_ended || self.records.has_expired(record.expires);
+            if record.app.is_none() && !record.is_parcel() && !is_over {
                 links.push(link);
             }
         }
@@ -332,6 +368,7 @@ impl ShareLinks {
                 let member = self.records.member(project, successor)?;
                 let link = ShareLink {
                     creator: successor.to_owned(),
+                    made_with: None,
                     ..record
                 };
 
@@ -363,7 +400,8 @@ impl ShareLinks {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
-        self.remove_range(project, &project_range(project))
+        self.remove_range(project, &project_range(project))?;
+        self.copies.remove_for_project(project)
     }
 
     /// Moves the links that `follows` accepts to the project `to`, if `find_copy` returns a copy of
@@ -380,6 +418,9 @@ impl ShareLinks {
         follows: impl Fn(&ShareLink) -> Result<bool>,
         find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
     ) -> Result<()> {
+        // This comes first, so that a link never shows a withdrawn copy in between.
+        self.copies.follow_move(from, to, &find_copy)?;
+
         let links: Vec<Versioned<ShareLink>> = self
             .records
             .all(Some(ShareLink::BY_CREATOR), &project_range(from))?;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 /// The target of a share link.
 pub struct ShareTarget {
-    /// The project's drive without desktop trashes, for a single request. Reading offloaded files
-    /// counts against the link's limit on downloads from the backup.
+    /// The project's drive without desktop trashes and withdrawn photos, for a single request.
+    /// Reading offloaded files counts against the link's limit on downloads from the backup.
     pub drive: Arc<Drive>,
     /// The project's [`id_offset`].
     pub id_offset: u64,
@@ -50,14 +50,19 @@ impl ShareLinks {
     /// `NotFound` if the target was deleted or is in a desktop's trash; store errors.
     pub fn open(&self, link: &ShareLink) -> Result<ShareTarget> {
         let drive = self.drives.open(link.project)?;
+        let shown = self.copies.without_withdrawn(link, &drive)?;
+        self.open_in(link, &shown)
+    }
+
+    fn open_in(&self, link: &ShareLink, drive: &Drive) -> Result<ShareTarget> {
         let id = link.current_node(drive.catalog())?;
         if !is_in_tree(drive.catalog(), id)? {
             return Err(unknown_link());
         }
 
         let node = drive.node(id)?;
-        let drive = desktop_trash::hide_in(&drive);
-        // Nodes in a trash have no path in this view.
+        let drive = desktop_trash::hide_in(drive);
+        // Hidden nodes, such as those in a trash, have no path in this view.
         if existing(drive.path_of(id))?.is_none() {
             return Err(unknown_link());
         }
@@ -97,15 +102,18 @@ impl ShareLinks {
         })
     }
 
-    /// Returns the target of a link, if the link still accepts uploads.
+    /// Returns the target of a link, if the link still accepts uploads. Its drive must not serve
+    /// files: it shows withdrawn photos, so that uploads avoid their names.
     ///
     /// # Errors
     /// `NotFound` if it does not; errors from [`ShareLinks::open`].
-    pub(crate) fn open_for_upload(&self, link: &ShareLink) -> Result<ShareTarget> {
+    pub fn open_for_upload(&self, link: &ShareLink) -> Result<ShareTarget> {
         let current = self
             .live_share(&link.key)?
             .filter(|current| current.kind.allows_upload());
-        self.open(&current.ok_or_else(unknown_link)?)
+        let current = current.ok_or_else(unknown_link)?;
+        let drive = self.drives.open(current.project)?;
+        self.open_in(&current, &drive)
     }
 
     /// Returns true if the link with this ID still accepts uploads to `project`.
@@ -145,12 +153,12 @@ impl ShareLinks {
         Ok(self.is_live(&link)?.then_some(link))
     }
 
-    /// Returns true if the link has not expired, and its creator may still share.
+    /// Returns true if the link has neither expired nor ended, and its creator may still share.
     pub(super) fn is_live(&self, link: &ShareLink) -> Result<bool> {
         let has_expired = link
             .expires
             .is_some_and(|expires_at| expires_at <= self.records.latest_now());
-        Ok(!has_expired && self.creator_may_share(link)?)
+        Ok(!has_expired && !link.is_ended && self.creator_may_share(link)?)
     }
 
     /// Returns true if the app that created the link has been revoked.

@@ -12,8 +12,8 @@ impl ShareLinks {
     /// Updates a share link. Members can update their own links, and owners can update any link.
     ///
     /// # Errors
-    /// Errors from `authorize`; `NotFound` for an unknown project or link; `Invalid` as for
-    /// [`ShareLinks::create`]; store errors.
+    /// Errors from `authorize`; `NotFound` for an unknown project or link; `Invalid` and `Denied`
+    /// as for [`ShareLinks::create`]; store errors.
     pub fn change(
         &self,
         caller: &Caller,
@@ -28,6 +28,7 @@ impl ShareLinks {
             downloads,
             files,
             upload_bytes,
+            reveal_uploads,
         } = change;
 
         // `None` keeps a setting, and `Some(None)` removes it.
@@ -55,6 +56,11 @@ impl ShareLinks {
                 let drive = self.drives.open(current.record.project)?;
                 let node = drive.node(current.record.current_node(drive.catalog())?)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
+
+                let becomes_readable = kind.allows_read() && !current.record.kind.allows_read();
+                if becomes_readable && *reveal_uploads != Some(true) {
+                    self.check_uploads_stay_hidden(current.record.project, &node)?;
+                }
             }
             self.check_limits(
                 kind,

@@ -82,7 +82,7 @@ fn brief_session_expires_even_if_used() {
     let user_caller = log_in(&services, "ann").expect("the password is right");
     let (_, secret) = services
         .logins()
-        .begin_brief_session(&user_caller)
+        .begin_brief_session(&user_caller, None)
         .expect("the session begins");
     store.clock.advance(9 * 60 * SECOND);
     services

@@ -318,7 +318,7 @@ fn expired_links_do_not_count_toward_the_limit() {
     write_files(&services, &ann, &project);
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);
     let short = NewShare {
-        expires: Some(rfc3339(minute)),
+        expires: Some(Some(rfc3339(minute))),
         ..new_share("a")
     };
     let (_, secret) = create_link(&services, &ann, &project, &short).expect("the link is created");
@@ -1152,8 +1152,8 @@ fn every_member_sees_the_links_that_reach_a_path_but_not_their_secrets() -> Resu
         loop {
             let page =
                 services
-                    .shares()
-                    .list_reaching(caller, &project, &path, after.as_ref(), 1)?;
+                    .readers()
+                    .list_links(caller, &project, &path, after.as_ref(), 1)?;
             for share in page.items {
                 found.push(share.by + if share.link.is_some() { "+" } else { "" });
             }

@@ -1,0 +1,340 @@
+//! Tests the rules that the server applies to the links of every client: when they expire, what
+//! widens them, and what ends them.
+
+use super::shares::share;
+use crate::support::http::{Client, JSON, TestResponse};
+use crate::support::process;
+use crate::support::server::{PASSWORD, Server, TestEnv};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+const TIMEOUT_SECS: u64 = 60;
+const SHARES: &str = "/api/projects/home/shares";
+const OCS_SHARES: &str = "/ocs/v2.php/apps/files_sharing/api/v1/shares";
+const PROBLEM: (&str, &str) = ("Accept", "application/problem+json");
+
+/// Starts a server whose project `home` has the file `d/inbox/tax`.
+fn start(env: &TestEnv) -> Server {
+    let server = env.start();
+    let mut owner = server.client();
+    owner.ok("MKCOL", "/dav/home/d/", &[], b"");
+    owner.ok("MKCOL", "/dav/home/d/inbox/", &[], b"");
+    owner.ok("PUT", "/dav/home/d/inbox/tax", &[], b"tax return");
+    server
+}
+
+fn send(client: &mut Client, line: &str, headers: &[(&str, &str)], body: &Value) -> TestResponse {
+    let (method, path) = line.split_once(' ').expect("the line has a method");
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
+    };
+    let response = client.send(
+        method,
+        path,
+        &[&[JSON][..], headers].concat(),
+        body.as_bytes(),
+    );
+    response.expect("the server responds")
+}
+
+fn get(server: &Server, path: &str, headers: &[(&str, &str)]) -> TestResponse {
+    let response = Client::anonymous(server.address()).send("GET", path, headers, b"");
+    response.expect("the server responds")
+}
+
+fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+    let text = value[field].as_str();
+    text.unwrap_or_else(|| panic!("no {field} in {value}"))
+}
+
+fn create(server: &Server, request: &Value) -> Value {
+    let line = format!("POST {SHARES}");
+    send(&mut server.client(), &line, &[], request).json()
+}
+
+/// Sends a request to Nextcloud's share API. `id` is empty for a new link.
+fn ocs(server: &Server, id: &str, request: &Value) -> TestResponse {
+    let method = if id.is_empty() { "POST" } else { "PUT" };
+    let line = format!("{method} {OCS_SHARES}/{id}?format=json");
+    let headers = [("OCS-APIRequest", "true")];
+    send(&mut server.client(), &line, &headers, request)
+}
+
+fn own_links(server: &Server) -> Vec<Value> {
+    let page = server.client().ok("GET", "/api/shares", &[], b"").json();
+    page["items"].as_array().expect("there are items").clone()
+}
+
+/// Returns true if the link to `d/inbox` serves its file.
+fn serves(server: &Server, link: &Value) -> bool {
+    let secret = link["token"].as_str().expect("there is a secret");
+    get(server, &format!("/s/{secret}/tax"), &[]).body == b"tax return"
+}
+
+#[test]
+fn links_of_every_client_last_30_days_unless_they_choose_otherwise() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    create(&server, &json!({ "path": "d" }));
+    share(&env, &["home/d"]);
+    ocs(&server, "", &json!({ "path": "/home/d", "shareType": 3 }));
+
+    let links = own_links(&server);
+    assert_eq!(links.len(), 3);
+    for link in &links {
+        let [created_at, expires] = ["created_at", "expires"].map(|field| {
+            text(link, field)
+                .parse::<Timestamp>()
+                .expect("it is a time")
+        });
+        let excess = expires.duration_since(created_at) - SignedDuration::from_hours(30 * 24);
+        assert!(excess.abs() < SignedDuration::from_mins(1), "{link}");
+    }
+
+    create(&server, &json!({ "path": "d", "expires": null }));
+    share(&env, &["home/d", "--expires", "never"]);
+    let lasting = json!({ "path": "/home/d", "shareType": 3, "expireDate": "" });
+    ocs(&server, "", &lasting);
+    let links = own_links(&server);
+    let lasting = links.iter().filter(|link| link["expires"].is_null());
+    assert_eq!(lasting.count(), 3);
+
+    let capabilities = get(&server, "/ocs/v1.php/cloud/capabilities?format=json", &[]).json();
+    assert_eq!(
+        capabilities["ocs"]["data"]["capabilities"]["files_sharing"]["public"]["expire_date"],
+        json!({ "enabled": true, "days": 30, "enforced": false })
+    );
+    server.stop();
+}
+
+#[test]
+fn nextcloud_apps_widen_no_link_as_a_side_effect() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let request = json!({
+        "path": "/home/d/inbox", "shareType": 3, "permissions": 4, "password": "long enough",
+    });
+    let link = ocs(&server, "", &request).json()["ocs"]["data"].clone();
+    let before = own_links(&server);
+
+    let repeated = json!({ "expireDate": link["expiration"], "password": link["password"] });
+    for (update, status) in [
+        (json!({ "publicUpload": true }), 200),
+        (json!({ "publicUpload": false }), 400),
+        (json!({ "permissions": 16 }), 200),
+        (repeated, 200),
+    ] {
+        assert_eq!(ocs(&server, text(&link, "id"), &update).status, status);
+        assert_eq!(own_links(&server), before, "{update}");
+    }
+
+    let page = format!("/api/guest/{}", text(&link, "token"));
+    let statuses = ["redacted", "long enough"].map(|password| {
+        let response = Client::new(server.address(), "", password).send("GET", &page, &[], b"");
+        response.expect("the server responds").status
+    });
+    assert_eq!(statuses, [401, 200]);
+    server.stop();
+}
+
+#[test]
+fn guests_uploads_become_readable_only_after_a_confirmation() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let inbox = create(&server, &json!({ "path": "d/inbox", "kind": "upload" }));
+    let change = |request: Value| {
+        let line = format!("PATCH {SHARES}/{}", text(&inbox, "id"));
+        send(&mut server.client(), &line, &[], &request)
+    };
+    for kind in ["both", "upload"] {
+        assert_eq!(change(json!({ "kind": kind })).status, 200, "no uploads");
+    }
+
+    let upload = format!("/s/{}/scan", text(&inbox, "token"));
+    Client::anonymous(server.address()).ok("PUT", &upload, &[], b"scan");
+    for refused in [
+        change(json!({ "kind": "both" })).json(),
+        change(json!({ "kind": "read", "reveal_uploads": false })).json(),
+        create(&server, &json!({ "path": "d/inbox" })),
+        create(&server, &json!({ "path": "d" })),
+    ] {
+        assert_eq!(refused["code"], "uploads-would-be-readable", "{refused}");
+        assert_eq!(refused["status"], 409);
+        assert_eq!(refused["params"]["name"], "d/inbox");
+    }
+    let from_app = ocs(&server, "", &json!({ "path": "/home/d", "shareType": 3 }));
+    assert_eq!(from_app.status, 403);
+    let refused = env.run(&["share", "add", "home/d"], TIMEOUT_SECS);
+    assert!(
+        refused.code() != 0 && refused.stderr.contains("--reveal-uploads"),
+        "{refused}"
+    );
+    assert_eq!(own_links(&server).len(), 1);
+    assert_eq!(get(&server, &upload, &[]).status, 404);
+
+    // Other changes, and links that show no upload, need no confirmation.
+    assert_eq!(change(json!({ "files": 5 })).status, 200);
+    share(&env, &["home/d/inbox/tax"]);
+    share(&env, &["home/d", "--upload"]);
+
+    share(&env, &["home/d", "--reveal-uploads"]);
+    change(json!({ "kind": "both", "reveal_uploads": true }));
+    assert_eq!(get(&server, &upload, &[]).body, b"scan");
+    server.stop();
+}
+
+#[test]
+fn a_used_up_link_finishes_its_download_but_does_not_repeat_it() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let (_, link) = share(&env, &["home/d/inbox", "--downloads", "1"]);
+    let file = format!("{link}/tax");
+    let status = |range: &str| get(&server, &file, &[("Range", range)]).status;
+
+    assert_eq!(status("bytes=0-6"), 206);
+    assert_eq!(own_links(&server)[0]["inactive"], true);
+    let restarted = get(&server, &file, &[]);
+    assert_eq!(restarted.body, b"tax return", "it was interrupted");
+
+    assert_eq!(get(&server, &file, &[]).status, 404);
+    assert_eq!(status("bytes=0-"), 404);
+    assert_eq!(status("bytes=7-"), 206, "the last bytes may have got lost");
+    for name in ["tax", "missing"] {
+        let problem = get(&server, &format!("{link}/{name}"), &[PROBLEM]).json();
+        assert_eq!(problem["code"], "link-expired", "{name}");
+    }
+    server.stop();
+}
+
+#[test]
+fn a_guests_page_can_tell_why_a_request_failed() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let link = create(&server, &json!({ "path": "d/inbox" }));
+    let secret = text(&link, "token");
+    let codes = || {
+        [format!("/s/{secret}/gone"), format!("/api/guest/{secret}")]
+            .map(|path| get(&server, &path, &[PROBLEM]).json()["code"].clone())
+    };
+    assert_eq!(codes(), [json!("not-found"), Value::Null]);
+
+    let path = format!("{SHARES}/{}", text(&link, "id"));
+    let mut owner = server.client();
+    owner.ok("PATCH", &path, &[JSON], br#"{"password":"long enough"}"#);
+    assert_eq!(codes(), ["invalid-credentials"; 2]);
+
+    owner.ok("DELETE", &path, &[], b"");
+    assert_eq!(codes(), ["link-expired"; 2]);
+    server.stop();
+}
+
+/// A browser in which the admin has logged in and created a link.
+struct Browser {
+    client: Client,
+    cookie: String,
+    login: Value,
+    link: Value,
+}
+
+impl Browser {
+    fn new(server: &Server) -> Self {
+        let mut client = Client::anonymous(server.address());
+        let credentials = json!({ "user": "admin", "password": PASSWORD });
+        let response = send(&mut client, "POST /api/auth/login", &[], &credentials);
+        let cookie = response.header("set-cookie").expect("there is a cookie");
+        let (cookie, _) = cookie.split_once(';').expect("the cookie has attributes");
+
+        let mut browser = Self {
+            client,
+            cookie: cookie.to_owned(),
+            login: response.json(),
+            link: Value::Null,
+        };
+        let request = json!({ "path": "d/inbox" });
+        browser.link = browser.ok(&format!("POST {SHARES}"), &request).json();
+        browser
+    }
+
+    fn ok(&mut self, line: &str, body: &Value) -> TestResponse {
+        let headers = [
+            ("Cookie", self.cookie.as_str()),
+            ("X-CSRF-Token", text(&self.login, "csrf_token")),
+        ];
+        let response = send(&mut self.client, line, &headers, body);
+        assert!(response.is_success(), "{line}: {}", response.text());
+        response
+    }
+
+    fn removal(&self) -> String {
+        format!("DELETE /api/auth/sessions/{}", text(&self.login, "session"))
+    }
+}
+
+#[test]
+fn links_end_with_a_browser_that_is_removed_from_elsewhere() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let [mut own, mut logged_out, lost, retired, other] = [(); 5].map(|()| Browser::new(&server));
+
+    let sessions = own.ok("GET /api/auth/sessions", &Value::Null).json();
+    for session in sessions["items"].as_array().expect("there are items") {
+        assert_eq!(session["links"], u64::from(session["current"] == false));
+    }
+
+    logged_out.ok("POST /api/auth/logout", &Value::Null);
+    own.ok(&lost.removal(), &Value::Null);
+    own.ok(&(retired.removal() + "?keep_links=true"), &Value::Null);
+    let working = |browsers: [&Browser; 5]| browsers.map(|browser| serves(&server, &browser.link));
+    assert_eq!(
+        working([&own, &logged_out, &lost, &retired, &other]),
+        [true, true, false, true, true]
+    );
+
+    let mut inactive = own_links(&server);
+    inactive.retain(|link| link["inactive"] == true);
+    assert_eq!(inactive.len(), 1);
+    assert_eq!(inactive[0]["id"], lost.link["id"]);
+
+    own.ok("DELETE /api/auth/sessions", &Value::Null);
+    assert_eq!(
+        working([&own, &logged_out, &lost, &retired, &other]),
+        [true, true, false, true, false]
+    );
+    server.stop();
+}
+
+#[test]
+fn links_end_with_a_device_that_is_removed_from_elsewhere() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let [lost, retired, logged_out] = [(); 3].map(|()| {
+        let laptop = TestEnv::new();
+        laptop.log_in(server.address());
+        let url = format!("http://{}", server.address());
+        let arguments = ["share", "add", "home/d/inbox", "--json", "--server", &url];
+        let created = process::start(&mut laptop.command(&arguments))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS)
+            .ok();
+
+        let link: Value = serde_json::from_str(&created.stdout).expect("the output is JSON");
+        let mut client = Client::bearer(server.address(), &laptop.token());
+        let device = client.ok("GET", "/api/devices/current", &[], b"").json();
+        (client, text(&device, "id").to_owned(), link)
+    });
+
+    let removed = env.run(&["access", "remove", &lost.1], TIMEOUT_SECS).ok();
+    assert!(removed.stdout.contains("Ended 1 share link"), "{removed}");
+    let keeping = ["access", "remove", &retired.1, "--keep-links"];
+    env.run(&keeping, TIMEOUT_SECS).ok();
+    let (mut client, _, link) = logged_out;
+    client.ok("DELETE", "/api/devices/current", &[], b"");
+
+    assert_eq!(
+        [&lost.2, &retired.2, &link].map(|link| serves(&server, link)),
+        [false, true, true]
+    );
+    server.stop();
+}
