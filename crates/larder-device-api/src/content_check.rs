@@ -166,6 +166,8 @@ impl<'a> ContentCheck<'a> {
             .map(|extent| extent.id)
             .filter(|id| !id.is_hole())
             .collect();
+        self.chunks.verify_possession(&ids)?;
+
         // Take the lease before the lookup, so that chunks that are found cannot be collected
         // afterwards.
         for id in &ids {

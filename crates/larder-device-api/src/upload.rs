@@ -52,7 +52,10 @@ pub(crate) async fn missing(
     let shared = service.clone();
     let missing = service
         .queue
-        .call::<_, Error>(move || shared.drive.chunks().missing(&ids))
+        .call::<_, Error>(move || {
+            shared.drive.chunks().verify_possession(&ids)?;
+            shared.drive.chunks().missing(&ids)
+        })
         .await?;
     Ok(ids_response(&missing))
 }

@@ -202,6 +202,20 @@ pub trait ChunkStore: Send + Sync {
     fn possess(&self, _ids: &[ChunkId]) -> Result<()> {
         Ok(())
     }
+
+    /// Records that this project has purged content, so that it may possess chunks that none of its
+    /// files has. Does nothing in a store without projects.
+    fn doubt_possession(&self) {}
+
+    /// Makes those of `ids` missing for this project that only other projects still have in their
+    /// files. Call this for ids that a client has named, before leasing them. The first such call
+    /// after a purge may read the whole project.
+    ///
+    /// # Errors
+    /// Index errors, and errors from reading manifest pages.
+    fn verify_possession(&self, _ids: &[ChunkId]) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Returns `NoSpace` if fewer than `len` bytes are free.

@@ -507,7 +507,15 @@ impl Commits {
         }
     }
 
+    /// Records that content has left the project for good.
+    pub(super) fn note_purge(&self) {
+        self.chunks.doubt_possession();
+    }
+
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
+        if changes.contains(&CatalogChange::Purged) {
+            self.note_purge();
+        }
         self.announce(CommitEvent {
             frontend: actor.frontend,
             mount: actor.mount,

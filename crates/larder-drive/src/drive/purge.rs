@@ -250,6 +250,9 @@ impl Retention {
             durability: Durability::Process,
         };
         let committed = self.catalog.commit(commit)?;
+        if committed.purged > 0 {
+            self.commits.note_purge();
+        }
         self.commits.subscribers().notify(&committed.changes);
         Ok(committed.purged)
     }

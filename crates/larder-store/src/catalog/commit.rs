@@ -216,6 +216,13 @@ pub enum Op {
         /// The node.
         node: NodeId,
     },
+    /// Like [`Op::Expire`], for a node that is deleted or in a deleted folder. A file is deleted at
+    /// once with its versions, so that nothing can revive it. Errors: `Conflict` if the node is in
+    /// the tree, or has several names.
+    Withdraw {
+        /// The node.
+        node: NodeId,
+    },
     /// Permanently deletes a previous version of a file. The history keeps only the period during
     /// which that version was current. A later [`Op::PurgeHistory`] deletes the content, as if this
     /// commit had replaced it. Errors: `NotFound` if there is no such version.

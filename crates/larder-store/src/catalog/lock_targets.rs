@@ -64,6 +64,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         | Op::Conceal { .. }
         | Op::Discard { .. }
         | Op::Expire { .. }
+        | Op::Withdraw { .. }
         | Op::ExpireVersion { .. }
         | Op::ThinVersion { .. }
         | Op::SetRecord { .. }

@@ -24,6 +24,7 @@ mod ops;
 mod pages;
 mod purge_list;
 mod quota;
+pub(crate) mod retained;
 pub mod saves;
 mod space;
 mod times;

@@ -33,6 +33,7 @@ impl Txn<'_> {
             Op::Conceal { node } => self.conceal(node),
             Op::Discard { node } => self.discard(node),
             Op::Expire { node } => self.expire(node),
+            Op::Withdraw { node } => self.withdraw(node),
             Op::ExpireVersion { node, version } => self.expire_version(node, version),
             Op::ThinVersion { node, version } => self.thin_version(node, version),
             Op::Rename { from, to, replace } => {

@@ -168,4 +168,12 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         }
         self.possession.add(self.project, ids)
     }
+
+    fn doubt_possession(&self) {
+        self.possession.doubts().raise(self.project);
+    }
+
+    fn verify_possession(&self, ids: &[ChunkId]) -> Result<()> {
+        self.possession.verify(self.project, ids)
+    }
 }

@@ -3,9 +3,11 @@
 //! This module does not check permissions, and knows nothing about project names or members.
 
 mod chunks;
+mod doubts;
 mod possession;
 mod possession_repair;
 mod received;
+mod release;
 
 pub use received::ReceivedChunks;
 
@@ -327,9 +329,16 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(catalog)
     }
 
-    /// Deletes the possession records of chunks that garbage collection has deleted.
+    /// Deletes the possession records of chunks that garbage collection has deleted, and of those
+    /// that only other projects still reference.
     pub fn forget_deleted_chunks(&self) -> Result<()> {
-        self.possession.forget_deleted()
+        self.possession.forget_deleted()?;
+        if !self.is_cache {
+            for project in [ProjectNumber::HOME].into_iter().chain(self.numbers()?) {
+                self.possession.release_unreferenced(project)?;
+            }
+        }
+        Ok(())
     }
 }
 

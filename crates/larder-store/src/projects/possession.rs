@@ -16,11 +16,13 @@
 //!   stored and has no keys yet, a key for `home` is added too.
 //! - `home` stores a chunk first, and then adds its key if the chunk has other keys.
 //! - The keys of a deleted chunk are removed only if no lease protects the chunk.
+//! - A project that no longer references a chunk loses its key, unless that is the last key.
 //!
 //! The log preserves this order, so a crash at any point leaves a valid state.
 //!
 //! See `docs/decisions/0174-chunk-possession.md`.
 
+use super::doubts::Doubts;
 use crate::catalog::{PAGE_SIZE, paginate_pages};
 use crate::chunks::{ChunkStore, Leases};
 use crate::kv::{KeyValue, Kv, WriteBatch};
@@ -47,6 +49,7 @@ pub(super) struct Possession<C> {
     receivers: Mutex<Option<BTreeSet<ProjectNumber>>>,
     /// The projects whose catalogs may refer to chunks that they do not possess.
     read_checked_projects: RwLock<BTreeSet<ProjectNumber>>,
+    doubts: Doubts,
 }
 
 impl<C: ChunkStore> Possession<C> {
@@ -61,6 +64,7 @@ impl<C: ChunkStore> Possession<C> {
             receivers: Mutex::default(),
             write_lock: Mutex::new(()),
             read_checked_projects: RwLock::default(),
+            doubts: Doubts::default(),
         })
     }
 
@@ -84,6 +88,21 @@ impl<C: ChunkStore> Possession<C> {
     /// Returns the chunks of all projects.
     pub(super) fn chunks(&self) -> &C {
         &self.chunks
+    }
+
+    /// Returns the index of the whole server.
+    pub(super) fn kv(&self) -> &Arc<dyn Kv> {
+        &self.kv
+    }
+
+    /// Returns which projects may possess chunks that they no longer reference.
+    pub(super) fn doubts(&self) -> &Doubts {
+        &self.doubts
+    }
+
+    /// Returns true if a writer in any project protects chunk `id`.
+    pub(super) fn is_leased(&self, id: &ChunkId) -> bool {
+        self.leases.protects(id)
     }
 
     /// Waits until the commit at `position` is durable, as [`ChunkStore::sync_to`] does.
@@ -122,6 +141,7 @@ impl<C: ChunkStore> Possession<C> {
         // chunk is found here.
         self.has_keys.store(true, Ordering::Release);
         let _guard = self.write_lock.lock();
+        self.doubts.note_stored(project, ids);
 
         let mut added = BTreeSet::new();
         for id in ids {
@@ -145,6 +165,56 @@ impl<C: ChunkStore> Possession<C> {
 
         let edits = added.into_iter().map(|key| (key, Some(Vec::new())));
         self.apply(edits.collect())
+    }
+
+    /// Returns true if both `project` and another project have a key for chunk `id`.
+    pub(super) fn is_shared(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
+        Ok(self.kv.keys(&key_prefix(id), None, 2)?.len() == 2
+            && self.kv.get(&key(id, project))?.is_some())
+    }
+
+    /// Calls `visit` with the chunks that `project` shares with others, in ascending order.
+    pub(super) fn for_each_shared(
+        &self,
+        project: ProjectNumber,
+        mut visit: impl FnMut(&[ChunkId]) -> Result<()>,
+    ) -> Result<()> {
+        // The keys of one chunk are adjacent.
+        let mut previous: Option<(ChunkId, ProjectNumber)> = None;
+        for page in paginate_pages(|last| self.read_page(last)) {
+            let mut ids = Vec::new();
+            for (key, _) in page? {
+                let (id, possessor) = parse_key(&key)?;
+                if let Some((previous_id, other)) = previous
+                    && previous_id == id
+                    && [other, possessor].contains(&project)
+                {
+                    ids.push(id);
+                }
+                previous = Some((id, possessor));
+            }
+            ids.dedup();
+            visit(&ids)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys of `project` for those of `ids` that it shares, and that `is_unused` accepts.
+    /// The last key of a chunk stays, because the chunk would otherwise belong to `home`.
+    pub(super) fn remove(
+        &self,
+        project: ProjectNumber,
+        ids: &[ChunkId],
+        is_unused: impl Fn(&ChunkId) -> bool,
+    ) -> Result<()> {
+        let _guard = self.write_lock.lock();
+        let mut edits = Vec::new();
+        for id in ids {
+            if is_unused(id) && self.is_shared(project, id)? {
+                edits.push((key(id, project), None));
+            }
+        }
+        self.apply(edits)
     }
 
     /// Records that a project of a device has received these chunks. Unlike [`Possession::add`],

@@ -6,6 +6,7 @@ mod format;
 mod histories;
 mod hosted;
 mod power_cut;
+mod release;
 mod server;
 
 use crate::log::fixture::{flip_bit, noise, open};

@@ -4,6 +4,7 @@
 mod names;
 pub(super) mod queries;
 mod revive_empty;
+mod withdraw;
 
 pub(super) use names::RetireAs;
 

@@ -89,7 +89,8 @@ impl Txn<'_> {
         Ok(None)
     }
 
-    fn deletion_time(&self, node: &Node) -> Result<Timestamp> {
+    /// Returns when a deleted node was deleted.
+    pub(super) fn deletion_time(&self, node: &Node) -> Result<Timestamp> {
         // The record of a permanently deleted node has no meaningful time.
         if node.parent != NodeId::NOWHERE
             && let Some(name) = &node.name
