@@ -106,8 +106,11 @@ impl History<'_> {
                 stop::check()?;
                 for at_path in self.nodes_named(folder.node, name, folder.end())? {
                     if !self.was_created_after_move(at_path, folder)?
-                        && let Some(overlap) = at_path.intersect(folder)
+                        && let Some(mut overlap) = at_path.intersect(folder)
                     {
+                        if self.was_created_after_arrival(at_path, folder)? {
+                            overlap.since = None;
+                        }
                         next.push(overlap);
                     }
                 }
@@ -136,6 +139,16 @@ impl History<'_> {
         Ok(self
             .find_node(at_path.node)?
             .is_some_and(|node| node.btime > moved_at))
+    }
+
+    /// Returns true if a node was created in `folder` when the folder already had its path.
+    fn was_created_after_arrival(&self, at_path: NodeAtPath, folder: NodeAtPath) -> Result<bool> {
+        let (None, Some(arrival)) = (at_path.since, folder.since) else {
+            return Ok(false);
+        };
+        Ok(self
+            .find_node(at_path.node)?
+            .is_some_and(|node| node.btime > arrival.at))
     }
 
     /// Returns the nodes that have or had `name` in `folder`. For a heavily reused name, returns
