@@ -28,8 +28,8 @@ use std::collections::HashSet;
 
 impl Services {
     /// Turns a folder of `project` into a new project with the same members, payer and settings,
-    /// and returns its ID. No content is copied. Earlier versions stay in the history of `project`,
-    /// with the deleted folder.
+    /// and returns its ID. No content is copied. The files that the caller alone has written take
+    /// their versions along. The others stay in the history of `project`, with the deleted folder.
     ///
     /// # Errors
     /// - Errors from [`crate::authorize`], unless the caller may both manage and write to the

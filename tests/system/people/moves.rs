@@ -23,7 +23,7 @@ const LOCK: &[u8] = br#"<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscop
 /// A scenario gets the name of a folder that exists in every project.
 type Scenario = fn(&Household, &str);
 
-const SCENARIOS: [(&str, Scenario); 11] = [
+const SCENARIOS: [(&str, Scenario); 12] = [
     ("file", file_arrives),
     ("folder", folder_arrives),
     ("target", existing_target_is_replaced),
@@ -34,6 +34,7 @@ const SCENARIOS: [(&str, Scenario); 11] = [
     ("concurrent", concurrent_edits_are_kept),
     ("offline", late_edit_names_the_new_place),
     ("undo", moving_back_restores_everything),
+    ("own", own_file_takes_its_versions_along),
     ("history", undo_in_the_destination_keeps_the_files),
 ];
 
@@ -456,6 +457,33 @@ fn moving_back_restores_everything(household: &Household, folder: &str) {
     }
 }
 
+fn own_file_takes_its_versions_along(household: &Household, folder: &str) {
+    let [from, to] = ends(folder, "letter");
+    let mut admin = household.server.client();
+    for content in ["dear", "dear doctor"] {
+        admin.ok("PUT", &format!("/dav/{from}"), &[], content.as_bytes());
+    }
+    let read = || fs::read_to_string(household.mount_point().join(&from)).ok();
+    assert!(eventually(|| read().as_deref() == Some("dear doctor")));
+
+    assert_eq!(household.move_entry(&from, &to), Ok(()));
+    household.assert_files(&[(&from, None), (&to, Some("dear doctor"))]);
+    assert_eq!(household.deleted_in("home", folder), [] as [Value; 0]);
+    let first_version = |project: &str| {
+        let url = format!("/api/projects/{project}/files/{folder}/letter?version=1");
+        let response = household.ben().send("GET", &url, &[], b"");
+        let response = response.expect("the server responds");
+        response.is_success().then(|| response.text())
+    };
+    assert_eq!(first_version("home"), None);
+    assert_eq!(first_version("photos").as_deref(), Some("dear"));
+
+    assert_eq!(household.move_entry(&to, &from), Ok(()));
+    household.assert_files(&[(&from, Some("dear doctor")), (&to, None)]);
+    assert_eq!(first_version("home").as_deref(), Some("dear"));
+    assert_eq!(first_version("photos"), None);
+}
+
 fn undo_in_the_destination_keeps_the_files(household: &Household, folder: &str) {
     let [[from, to], [_, new_plan]] = add_trip(household, folder);
     assert_eq!(household.move_entry(&from, &to), Ok(()));
@@ -488,6 +516,88 @@ fn mv_on_a_device_transfers_no_content() {
     assert!(traffic() - before < MIB / 10, "{}", traffic() - before);
 
     assert!(fs::read(laptop.file("photos/new/trip/online")).expect("the file is read") == online);
+    household.shut_down();
+}
+
+#[test]
+fn a_late_rename_cannot_bring_back_the_content_of_a_file_that_was_taken_back() {
+    let Some(household) = Household::start(Frontend::Rest) else {
+        return;
+    };
+    let mut admin = household.server.client();
+    admin.ok("PUT", "/dav/home/letter", &[], b"dear doctor");
+    let tablet = &household.tablet;
+    assert!(eventually(|| tablet.file("home/letter").exists()));
+    tablet.run(&["pause"]).ok();
+    tablet.mv("home/letter", "home/renamed");
+
+    let change = json!({
+        "op": "rename", "path": "letter", "to": "letter", "to_project": "private"
+    });
+    let moved = household.post("/api/projects/home/changes", &json!({ "deltas": [change] }));
+    assert_eq!(moved["results"][0]["history"], "moved");
+    tablet.run(&["resume"]).ok();
+
+    // The tablet creates the file again from its hashes, which the server no longer accepts.
+    let is_rejected = || {
+        let log = tablet.env.log();
+        log.contains("neither on this device nor on the server")
+    };
+    assert!(eventually(is_rejected), "{}", tablet.env.log());
+    assert_eq!(household.get("home/renamed"), None);
+    household.shut_down();
+}
+
+#[test]
+fn a_late_edit_of_a_file_that_was_taken_back_survives_without_its_versions() {
+    let Some(household) = Household::start(Frontend::Rest) else {
+        return;
+    };
+    let mut admin = household.server.client();
+    for content in ["dear doctor", "hello"] {
+        admin.ok("PUT", "/dav/home/letter", &[], content.as_bytes());
+    }
+    let tablet = &household.tablet;
+    let read = || fs::read_to_string(tablet.file("home/letter")).ok();
+    assert!(eventually(|| read().as_deref() == Some("hello")));
+    tablet.run(&["pause"]).ok();
+    fs::write(tablet.file("home/letter"), "late").expect("the file is written");
+
+    assert_eq!(
+        household.move_entry("home/letter", "private/letter"),
+        Ok(())
+    );
+    tablet.run(&["resume"]).ok();
+    tablet.run(&["push", "--wait"]).ok();
+    let url = "/api/projects/home/files/letter?version=1";
+    assert_eq!(household.ben().ok("GET", url, &[], b"").text(), "late");
+    let conflicts = tablet.run(&["conflicts", &tablet.argument("home")]).stdout;
+    assert!(conflicts.contains("moved to private/letter"), "{conflicts}");
+    household.shut_down();
+}
+
+#[test]
+fn a_file_that_an_offline_device_has_copied_takes_its_versions_along() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    let laptop = &household.laptop;
+    for content in ["dear", "dear doctor"] {
+        fs::write(laptop.file("home/letter"), content).expect("the file is written");
+        laptop.run(&["push", "--wait"]).ok();
+    }
+    laptop.run(&["pause"]).ok();
+    fs::write(laptop.file("home/letter"), "dear doctor,").expect("the file is written");
+    laptop.mv("home/letter", "private/letter");
+    laptop.run(&["resume"]).ok();
+    laptop.run(&["push", "--wait"]).ok();
+
+    assert!(eventually(|| household.deleted_in("home", "").is_empty()));
+    let url = "/api/projects/private/files/letter?version=1";
+    let first = household.server.client().ok("GET", url, &[], b"");
+    assert_eq!(first.text(), "dear");
+    let current = fs::read_to_string(laptop.file("private/letter"));
+    assert_eq!(current.expect("the file is read"), "dear doctor,");
     household.shut_down();
 }
 

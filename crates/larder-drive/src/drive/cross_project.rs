@@ -7,7 +7,7 @@ use larder_store::chunks::MAX_POSSESS_CHUNKS;
 use larder_store::{ChunkStore, Lease};
 
 /// The chunks of another project that a copy references.
-pub(super) struct SharedChunks<'a> {
+pub(crate) struct SharedChunks<'a> {
     from: &'a Drive,
     to: &'a dyn ChunkStore,
     /// Protects the chunks from garbage collection until a commit references them.
@@ -19,7 +19,7 @@ pub(super) struct SharedChunks<'a> {
 }
 
 impl<'a> SharedChunks<'a> {
-    pub(super) fn new(from: &'a Drive, to: &'a dyn ChunkStore) -> Self {
+    pub(crate) fn new(from: &'a Drive, to: &'a dyn ChunkStore) -> Self {
         Self {
             from,
             to,
@@ -34,7 +34,7 @@ impl<'a> SharedChunks<'a> {
     ///
     /// # Errors
     /// Errors from reading the pages and from [`SharedChunks::record_possession`].
-    pub(super) fn add(&mut self, node: &Node) -> Result<()> {
+    pub(crate) fn add(&mut self, node: &Node) -> Result<()> {
         match node.manifest_root() {
             Some(root) => self.add_content(node.id, root),
             None => Ok(()),
@@ -75,7 +75,7 @@ impl<'a> SharedChunks<'a> {
     ///
     /// # Errors
     /// Errors from [`larder_store::ChunkStore::possess`].
-    pub(super) fn record_possession(&mut self) -> Result<()> {
+    pub(crate) fn record_possession(&mut self) -> Result<()> {
         if self.from.hosted().is_enabled() {
             self.store_hosted_chunks()?;
         }
@@ -99,7 +99,7 @@ impl<'a> SharedChunks<'a> {
     }
 
     /// Releases the lease on the chunks added so far. Call this after a commit has referenced them.
-    pub(super) fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.lease = self.to.lease();
     }
 }

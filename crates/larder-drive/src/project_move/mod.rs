@@ -12,11 +12,19 @@
 //! [`ProjectMove::finish`] deletes the source. An undo has the same steps, but restores the
 //! original in place of a copy, and purges its source. `comparison` finds out what it may purge.
 //!
+//! Afterward, `history_move` can take files out of the source's history. `returning` is the undo of
+//! such a move.
+//!
 //! Rights, share links, stars and rules are the business of `larder-services`. See
 //! `docs/decisions/0880-moves-between-projects.md`.
 
 mod comparison;
+mod history_move;
+mod returning;
 mod tree_size;
+
+pub use history_move::{HistoryCounts, HistoryMove, MovedFiles};
+pub use returning::adopt_returned;
 
 use crate::drive::copy::{MoveCopy, removal_op};
 use crate::{Actor, Commits, Destination, Drive, SnapshotPin, is_in_tree, is_purged, is_within};
@@ -28,6 +36,7 @@ use larder_core::{
 use larder_store::catalog::moves::{self, Forwarding, MoveDetails, MoveRole, Provenance};
 use larder_store::catalog::{Replace, Unlink, entries};
 use larder_store::{Expect, Op};
+use returning::MovedTree;
 use tree_size::{TreeSize, live_bytes};
 
 /// How long a move can be undone, in nanoseconds. Every project keeps its history for this long.
@@ -80,8 +89,18 @@ pub enum MoveTarget<'a> {
     Entry(&'a Destination),
     /// Onto the root of a new project, which must stay hidden until [`PreparedMove::commit`].
     Root,
-    /// Back to where they came from. Whatever has been changed or added since stays behind.
+    /// Back to where they came from. Whatever has been changed or added since stays behind. If the
+    /// files have taken their history along, they must be unchanged.
     Back,
+}
+
+/// How a move takes back an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reversal {
+    /// The originals are restored.
+    Undo,
+    /// The files are moved back, because some of their originals are gone.
+    Return,
 }
 
 /// The outcome of a move.
@@ -89,8 +108,8 @@ pub enum MoveTarget<'a> {
 pub struct Moved {
     /// The file or folder in the destination.
     pub node: NodeId,
-    /// True if `node` is the original of an earlier move, which has been undone.
-    pub is_undo: bool,
+    /// Set if the move takes back an earlier one.
+    pub reversal: Option<Reversal>,
     /// Set if an undo has found the files changed, added to or deleted, to the time of the move
     /// that it has undone. Those changes stay behind.
     pub left_changes_since: Option<Timestamp>,
@@ -131,7 +150,8 @@ pub struct PreparedMove<'a> {
 
 /// An earlier move that the actor may take back.
 struct EarlierMove {
-    original: Node,
+    /// `None` if the original has been purged.
+    original: Option<Node>,
     details: MoveDetails,
 }
 
@@ -223,13 +243,41 @@ impl<'a> ProjectMove<'a> {
             }
         };
 
-        if let Some(earlier) = earlier {
-            let comparison = self.compare_with(&earlier.original)?;
-            if comparison.is_identical || matches!(target, MoveTarget::Back) {
-                return self.prepare_undo(&earlier, comparison, &destination);
+        let Some(EarlierMove { original, details }) = earlier else {
+            return self.prepare_copy(Some(&destination), check);
+        };
+        let MoveRoute { from, to, .. } = self.route;
+        let is_undo_requested = matches!(target, MoveTarget::Back);
+        let tree = MovedTree::new(from.drive.catalog(), self.source.id, to)?;
+        match original {
+            Some(original) if !tree.lacks_originals => {
+                let comparison = self.compare_with(&original)?;
+                if comparison.is_identical || is_undo_requested {
+                    return self.prepare_undo((&original, &details), comparison, &destination);
+                }
             }
+            _ if !tree.has_changes => return self.prepare_return(&details, &destination, check),
+            _ if is_undo_requested => return Err(cannot_undo()),
+            _ => {}
         }
         self.prepare_copy(Some(&destination), check)
+    }
+
+    fn prepare_return<'b>(
+        &'b self,
+        details: &MoveDetails,
+        destination: &Destination,
+        check: &'b dyn Fn() -> Result<()>,
+    ) -> Result<PreparedMove<'b>> {
+        let put_back = self.put_back_op(details, &destination.to)?;
+        let mut prepared = self.prepare_copy(Some(destination), check)?;
+        prepared.outcome.reversal = Some(Reversal::Return);
+        let former_location = details.from.as_ref();
+        prepared
+            .arrival
+            .extend(former_location.map(moves::clear_location_op));
+        prepared.departure.extend(put_back);
+        Ok(prepared)
     }
 
     fn prepare_copy<'b>(
@@ -264,7 +312,7 @@ impl<'a> ProjectMove<'a> {
             project_move: self,
             outcome: Moved {
                 node: copy.id(),
-                is_undo: false,
+                reversal: None,
                 left_changes_since: None,
             },
             departure: self.deletion_ops(copy.id())?,
@@ -277,12 +325,11 @@ impl<'a> ProjectMove<'a> {
 
     fn prepare_undo(
         &self,
-        earlier: &EarlierMove,
+        (original, details): (&Node, &MoveDetails),
         comparison: Comparison,
         destination: &Destination,
     ) -> Result<PreparedMove<'_>> {
         let MoveRoute { from, to, .. } = self.route;
-        let EarlierMove { original, details } = earlier;
         let (mut arrival, arrival_expect, replaced) = self.make_way(destination)?;
         // Changed files stay behind, and go on counting against a shared quota.
         let to_commits = if comparison.is_identical {
@@ -320,7 +367,7 @@ impl<'a> ProjectMove<'a> {
 
         let outcome = Moved {
             node: original.id,
-            is_undo: true,
+            reversal: Some(Reversal::Undo),
             left_changes_since: (!comparison.is_identical).then_some(details.at),
         };
         Ok(PreparedMove {
@@ -375,7 +422,8 @@ impl<'a> ProjectMove<'a> {
         })
     }
 
-    /// Returns the actor's recent move that this move reverses, if its original can be restored.
+    /// Returns the actor's recent move that this move reverses, unless someone has restored its
+    /// original.
     fn earlier_move(&self) -> Result<Option<EarlierMove>> {
         let MoveRoute { to, actor, .. } = self.route;
         let Some((node, details)) = self.details()? else {
@@ -387,14 +435,12 @@ impl<'a> ProjectMove<'a> {
         }
 
         let catalog = to.drive.catalog();
-        let Some(original) = existing(catalog.node(node))? else {
-            return Ok(None);
-        };
+        let original = history_move::retained(catalog, node)?;
         // Somebody may have restored the original, and moved or deleted it again.
         let has_moved_here = moves::forwarding(catalog, node)?.is_some_and(|forwarding| {
             (forwarding.project, forwarding.copy) == (self.route.from.project, self.source.id)
         });
-        if !has_moved_here || original.nlink > 0 || is_purged(catalog, &original)? {
+        if !has_moved_here || original.as_ref().is_some_and(|node| node.nlink > 0) {
             return Ok(None);
         }
         Ok(Some(EarlierMove { original, details }))
@@ -500,13 +546,22 @@ impl<'a> ProjectMove<'a> {
         returns_to: &Location,
     ) -> Result<Vec<Op>> {
         let mut ops = comparison.removal;
+        if !comparison.has_changes {
+            ops.extend(self.put_back_op(details, returns_to)?);
+        }
+        Ok(ops)
+    }
+
+    /// Returns the operation that restores what an earlier move has replaced, if its files now go
+    /// back to `returns_to`.
+    fn put_back_op(&self, details: &MoveDetails, returns_to: &Location) -> Result<Option<Op>> {
         let drive = self.route.from.drive;
         let (Some(replaced), Some(location)) = (details.replaced, &self.location) else {
-            return Ok(ops);
+            return Ok(None);
         };
         // After `mv a/x b/x; mv b/x a/y`, nobody expects the old `b/x` to be back.
-        if comparison.has_changes || details.from.as_ref() != Some(returns_to) {
-            return Ok(ops);
+        if details.from.as_ref() != Some(returns_to) {
+            return Ok(None);
         }
 
         if let Some(node) = existing(drive.catalog().node(replaced))?
@@ -524,9 +579,9 @@ impl<'a> ProjectMove<'a> {
             drive.quota().check_room(added_bytes)?;
 
             let to = location.clone();
-            ops.push(Op::Undelete { node: replaced, to });
+            return Ok(Some(Op::Undelete { node: replaced, to }));
         }
-        Ok(ops)
+        Ok(None)
     }
 
     /// Runs `arrive` and then commits `ops` in the source, provided that the source is unchanged.

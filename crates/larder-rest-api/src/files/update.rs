@@ -17,6 +17,7 @@ use crate::reply::{HandlerResult, Reply};
 use larder_api_common::Failure;
 use larder_core::{Error, ErrorKind, OpId, Result, stop};
 use larder_drive::Actor;
+use larder_rest_proto::MovedHistory;
 use larder_services::{ProjectAction, StepIds};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -70,6 +71,10 @@ pub(crate) struct FileResult {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     has_left_changes: bool,
+    /// After a move to another project, what has happened to the history of the files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    history: Option<MovedHistory>,
     /// Why the change was rejected.
     problem: Option<FileProblem>,
 }
@@ -97,6 +102,7 @@ impl FileResult {
                     deleted_id: applied.deleted_id,
                     change_token: applied.change_token,
                     has_left_changes: applied.has_left_changes,
+                    history: applied.history,
                     problem: None,
                 };
             }
@@ -115,6 +121,7 @@ impl FileResult {
             deleted_id: None,
             change_token: None,
             has_left_changes: false,
+            history: None,
             problem: Some(FileProblem {
                 kind: problem.kind,
                 code: problem.code,

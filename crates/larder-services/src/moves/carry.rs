@@ -8,7 +8,7 @@ use crate::drives::server_actor;
 use crate::records::{ShareLink, Token};
 use crate::retry;
 use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, existing, stop};
-use larder_drive::{Drive, MoveEnd, MoveMethod, MovedPath, is_in_tree, is_within};
+use larder_drive::{Actor, Drive, Frontend, MoveEnd, MoveMethod, MovedPath, is_in_tree, is_within};
 use larder_store::Durability;
 use larder_store::catalog::moves::{self, Provenance};
 use std::collections::HashMap;
@@ -21,8 +21,8 @@ struct Ends<'a> {
 }
 
 impl Moves {
-    /// Lets stars and rules follow the files that the caller has moved by copying and deleting
-    /// them. `copies` maps each source to its copy. A pair is skipped unless the caller has put the
+    /// Lets stars, rules and history follow the files that the caller has moved by copying and
+    /// deleting them. `copies` maps each source to its copy. A pair is skipped unless the caller has put the
     /// copy in its place, so that nobody can apply other people's rules to existing files.
     ///
     /// Share links do not follow, because the server cannot tell that a copy is the same file. The
@@ -77,6 +77,14 @@ impl Moves {
                 None => Ok(None),
             }
         })?;
+
+        let actor = Actor {
+            device: caller.device(),
+            ..Actor::new(Frontend::Api, 0, 0, &caller.user)
+        };
+        for (source, copy) in known_copies {
+            self.move_history_to_copy(&actor, (from, source), (to, copy))?;
+        }
         to.drive.commits().wait_durable()
     }
 
@@ -86,8 +94,7 @@ impl Moves {
             from: &*self.drives.open(pending.from)?,
             to: &*self.drives.open(pending.to)?,
         };
-        let [from, to] = [(pending.from, ends.from), (pending.to, ends.to)]
-            .map(|(project, drive)| MoveEnd { project, drive });
+        let (from, to) = pending.ends(ends.from, ends.to);
 
         // Rules come first, because devices are already hearing of the new files.
         let method = if pending.is_undo {
@@ -195,7 +202,7 @@ fn moved_path(
     }))
 }
 
-fn add_star(drive: &Drive, user: &str, node: NodeId) -> Result<()> {
+pub(super) fn add_star(drive: &Drive, user: &str, node: NodeId) -> Result<()> {
     let ops = drive.favorites().set_ops(user, node, true);
     let actor = server_actor();
     match ops.and_then(|ops| drive.commit(&actor, Vec::new(), ops, Durability::Process)) {

@@ -38,7 +38,11 @@ impl Moves {
         let history = if from.number == to.number || after.exceeds(&before) {
             MovedHistory::Kept
         } else {
-            describe(HistoryCounts::predict(&from.drive, &moved, &caller.user)?)
+            describe(HistoryCounts::predict(
+                (&from.drive, &to.drive),
+                &moved,
+                &caller.user,
+            )?)
         };
         Ok(MoveEffects {
             history,

@@ -2,18 +2,20 @@
 //!
 //! [`ProjectMove`] moves the files. This module checks the rights, and stores a `PendingMove` for
 //! as long as it takes to show the copy, delete the source, and let share links, stars and rules
-//! follow (`carry`). After a crash, that record completes the move. `effects` tells a user what a
-//! move would change.
+//! follow (`carry`), and then the history (`history`). After a crash, that record completes the
+//! move. `effects` tells a user what a move would change.
 //!
 //! See `docs/decisions/0880-moves-between-projects.md`.
 
 mod carry;
 mod effects;
+mod history;
 
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction, ProjectHandle};
 use crate::callers::Caller;
 use crate::drives::Drives;
+use crate::readers::Readers;
 use crate::records::{Records, unknown_project};
 use crate::shares::ShareLinks;
 use larder_core::{
@@ -22,13 +24,14 @@ use larder_core::{
 use larder_device_proto::{Departure, NewPlace};
 use larder_drive::{
     Actor, Destination, Drive, Frontend, KeyedLock, KeyedLocks, MoveEnd, MoveRequest, MoveRoute,
-    MoveTarget, Moved, ProjectMove, is_in_tree,
+    MoveTarget, ProjectMove, Reversal, is_in_tree,
 };
+use larder_rest_proto::MovedHistory;
 use larder_store::catalog::moves::{self, Forwarding, Provenance};
 use larder_store::catalog::{NewNode, RawTable, Unlink, records};
 use larder_store::kv_catalog::{decode, encode};
 use larder_store::{Commit, Durability, Expect, Op};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::sync::Arc;
 
 /// The maximum number of attempts at moving files that keep changing.
@@ -41,6 +44,7 @@ pub struct Moves {
     drives: Arc<Drives>,
     access: Arc<Access>,
     shares: Arc<ShareLinks>,
+    readers: Arc<Readers>,
     /// Held for both projects while a [`PendingMove`] is at work. A move commits in one project
     /// while it blocks the other, so two moves in opposite directions would deadlock.
     switch_locks: KeyedLocks,
@@ -58,6 +62,19 @@ pub struct Mover<'a> {
     pub may_fetch: bool,
     /// Runs between the commits of a large move, and aborts the move by failing.
     pub check: &'a dyn Fn() -> Result<()>,
+}
+
+/// The outcome of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompletedMove {
+    /// The file or folder in the destination.
+    pub node: NodeId,
+    /// True if the move has taken back an earlier one.
+    pub is_undo: bool,
+    /// True if an undo has left behind what was changed, added or deleted after the earlier move.
+    pub has_left_changes: bool,
+    /// What has happened to the history of the files.
+    pub history: MovedHistory,
 }
 
 /// What to move, and where.
@@ -87,11 +104,36 @@ struct PendingMove {
     to: ProjectNumber,
     arrived: NodeId,
     is_undo: bool,
-    /// See [`Moved::left_changes_since`].
+    /// See [`larder_drive::Moved::left_changes_since`].
     left_changes_since: Option<Timestamp>,
+    #[serde(deserialize_with = "keep_if_absent")]
+    history: HistoryPlan,
+}
+
+/// Which files of a move take their history along.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum HistoryPlan {
+    Keep,
+    /// The files that the mover alone has written.
+    TakeOwn,
+    /// The one file that is moved, which the mover alone has written.
+    TakeAll,
+    /// All files, because they go back to where they and their versions have come from.
+    Return,
+}
+
+/// Reads the last field of a record, which ends before that field if 0.1.0 has written it.
+fn keep_if_absent<'de, D: Deserializer<'de>>(field: D) -> Result<HistoryPlan, D::Error> {
+    Ok(HistoryPlan::deserialize(field).unwrap_or(HistoryPlan::Keep))
 }
 
 impl PendingMove {
+    /// Returns the source and the destination, given their drives.
+    fn ends<'a>(&self, from: &'a Drive, to: &'a Drive) -> (MoveEnd<'a>, MoveEnd<'a>) {
+        let end = |project, drive| MoveEnd { project, drive };
+        (end(self.from, from), end(self.to, to))
+    }
+
     fn key(&self) -> Vec<u8> {
         [&self.to.0.to_be_bytes()[..], &self.arrived.0.to_be_bytes()].concat()
     }
@@ -103,13 +145,18 @@ impl PendingMove {
 }
 
 impl Moves {
-    pub(crate) fn new(deps: &SharedDeps, shares: &Arc<ShareLinks>) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &SharedDeps,
+        shares: &Arc<ShareLinks>,
+        readers: &Arc<Readers>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             home: deps.home.clone(),
             drives: deps.drives.clone(),
             access: deps.access.clone(),
             shares: shares.clone(),
+            readers: readers.clone(),
             switch_locks: KeyedLocks::default(),
         })
     }
@@ -118,7 +165,8 @@ impl Moves {
     /// the handles may be filtered by the rules of the caller's device.
     ///
     /// Stars and rules follow for the members of both projects, and so do the mover's share links.
-    /// Earlier versions stay in the source. Moving unchanged files back within a day counts as
+    /// If the files gain no readers, those that the mover alone has written take their versions
+    /// along, and leave the source's history. Moving unchanged files back within a day counts as
     /// [`Moves::undo`].
     ///
     /// # Errors
@@ -130,7 +178,7 @@ impl Moves {
         mover: Mover<'_>,
         (from, to): (&ProjectHandle, &ProjectHandle),
         request: &MoveRequest,
-    ) -> Result<Moved> {
+    ) -> Result<CompletedMove> {
         let verify = || {
             check_source_visible(&from.drive, &request.from)?;
             check_target_visible(&to.drive, &request.to, &from.drive, request.node)
@@ -154,14 +202,15 @@ impl Moves {
     /// that the move has created are purged, unless they have been changed since.
     ///
     /// # Errors
-    /// `Invalid` if the caller has made no such move within a day, or if the original is no longer
-    /// deleted; `Exists` if its name is taken; otherwise the same as [`Moves::move_entry`].
+    /// `Invalid` if the caller has made no such move within a day, if the original is no longer
+    /// deleted, or if the files have taken their history along and have been changed since;
+    /// `Exists` if its name is taken; otherwise the same as [`Moves::move_entry`].
     pub fn undo(
         &self,
         mover: Mover<'_>,
         project: &ProjectHandle,
         location: &Location,
-    ) -> Result<Moved> {
+    ) -> Result<CompletedMove> {
         let node = project.drive.lookup(location.0, &location.1)?.id;
         let provenance = Provenance::read(project.drive.catalog(), node)?
             .ok_or_else(|| Error::invalid("this was not moved here from another project"))?;
@@ -179,7 +228,7 @@ impl Moves {
     }
 
     /// Carries out `plan`, and starts over if the files change meanwhile.
-    pub(crate) fn run(&self, mover: Mover<'_>, plan: &MovePlan<'_>) -> Result<Moved> {
+    pub(crate) fn run(&self, mover: Mover<'_>, plan: &MovePlan<'_>) -> Result<CompletedMove> {
         if plan.from == plan.to {
             return Err(Error::invalid("the files are already in this project"));
         }
@@ -229,22 +278,28 @@ impl Moves {
                 location: plan.location.clone(),
                 to: plan.to,
                 arrived: outcome.node,
-                is_undo: outcome.is_undo,
+                is_undo: outcome.reversal == Some(Reversal::Undo),
                 left_changes_since: outcome.left_changes_since,
+                history: self.plan_history(plan, (&drives.0, &drives.1), &actor.user, outcome)?,
             };
 
             let locks = self.lock_projects(&pending)?;
             check()?;
             let switched = self.switch(&pending, || prepared.commit(plan.reveal));
             drop(locks);
-            match switched {
+            let history = match switched {
                 // The copy of a split stays in the root, where another copy would collide with it.
                 Err(error) if error.kind() == ErrorKind::Conflict && !is_split => continue,
                 switched => switched?,
-            }
+            };
             drives.0.commits().wait_durable()?;
             drives.1.commits().wait_durable()?;
-            return Ok(outcome);
+            return Ok(CompletedMove {
+                node: outcome.node,
+                is_undo: outcome.reversal.is_some(),
+                has_left_changes: outcome.left_changes_since.is_some(),
+                history,
+            });
         }
         Err(Error::new(
             ErrorKind::Locked,
@@ -287,19 +342,24 @@ impl Moves {
 
     /// Runs `commit`, which makes the two commits of a move, under the protection of `pending`. The
     /// caller must have locked both projects.
-    fn switch(&self, pending: &PendingMove, commit: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn switch(
+        &self,
+        pending: &PendingMove,
+        commit: impl FnOnce() -> Result<()>,
+    ) -> Result<MovedHistory> {
         // A new cancellation scope lets the move run to its end even if the request is canceled.
         Stop::new().scope(|| {
             self.set_pending(pending.key(), Some(encode(pending)))?;
             let committed = commit();
             let settled = match committed {
                 Ok(()) => self.complete(pending),
-                Err(_) => self.settle(pending),
+                Err(_) => self.settle(pending).map(|()| MovedHistory::Kept),
             };
-            if let Err(error) = settled {
+            let history = settled.unwrap_or_else(|error| {
                 tracing::warn!(%error, "the next sweep will finish a move between projects");
-            }
-            committed
+                MovedHistory::Kept
+            });
+            committed.map(|()| history)
         })
     }
 
@@ -327,7 +387,7 @@ impl Moves {
     /// Completes a move if its files have arrived, and otherwise forgets it.
     fn settle(&self, pending: &PendingMove) -> Result<()> {
         if self.finish_commits(pending)? {
-            self.complete(pending)
+            self.complete(pending).map(drop)
         } else {
             self.set_pending(pending.key(), None)
         }
@@ -383,9 +443,15 @@ impl Moves {
         }
     }
 
-    fn complete(&self, pending: &PendingMove) -> Result<()> {
+    fn complete(&self, pending: &PendingMove) -> Result<MovedHistory> {
+        if pending.history == HistoryPlan::Return {
+            self.restore_links_and_stars(pending)?;
+        }
         self.carry(pending)?;
-        self.set_pending(pending.key(), None)
+        // This step comes last, because the others find the copies through their originals.
+        let history = self.move_history(pending)?;
+        self.set_pending(pending.key(), None)?;
+        Ok(history)
     }
 
     /// All projects share one log, so this record is durable before any commit that follows it.
@@ -414,9 +480,21 @@ impl Moves {
             None => NewPlace::Hidden,
         };
 
-        let is_folder = existing(catalog.node(node))?.is_some_and(|node| node.is_folder());
-        let with_folder = is_folder || forwarding.top != node;
+        let with_folder = forwarding.top != node || self.has_moved_folder(drive, &forwarding)?;
         Ok(Some(Departure { place, with_folder }))
+    }
+
+    /// Returns true if the node that has left `drive` for this address is a folder. The history may
+    /// have lost the node, in which case its copy tells.
+    fn has_moved_folder(&self, drive: &Drive, forwarding: &Forwarding) -> Result<bool> {
+        if let Some(original) = existing(drive.catalog().node(forwarding.top))? {
+            return Ok(original.is_folder());
+        }
+        let Some(destination) = existing(self.drives.open(forwarding.project))? else {
+            return Ok(false);
+        };
+        let copy = existing(destination.catalog().node(forwarding.copy))?;
+        Ok(copy.is_some_and(|copy| copy.is_folder()))
     }
 
     /// Returns the new address of a missing `path` whose folder has moved to a project that the

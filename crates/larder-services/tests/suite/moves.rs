@@ -1,14 +1,17 @@
 //! Tests moves between projects, and their undo.
 
+mod history;
+
 use crate::support::{Store, add_project, error_kind, operator, services, set_role, users, write};
 use larder_core::{
     DAY_NS, DrivePath, ErrorCode, ErrorKind, Location, Name, NodeId, Result, Role, SECOND_NS,
 };
 use larder_drive::{
-    Actor, ChangeFilter, Destination, Drive, Frontend, MoveRequest, Moved, RestorePoint, is_purged,
+    Actor, ChangeFilter, Destination, Drive, Frontend, MoveRequest, RestorePoint, is_purged,
 };
 use larder_services::{
-    Caller, HOME, Mover, NewShare, ProjectAction, ProjectHandle, ProjectSplit, Services, UserChange,
+    Caller, CompletedMove, HOME, Mover, NewShare, ProjectAction, ProjectHandle, ProjectSplit,
+    Services, UserChange,
 };
 use larder_store::catalog::Replace;
 use larder_store::{Durability, Op};
@@ -25,8 +28,7 @@ struct Family {
 }
 
 impl Family {
-    /// Returns a family that has the file `trip/photo` in `project`.
-    fn with_trip_in(project: &str) -> Result<Self> {
+    fn without_files() -> Result<Self> {
         let (services, store) = services();
         services.accounts().add_with_hash("ann", Role::Owner, "")?;
         users(&services, ["ben", "vic"]);
@@ -35,8 +37,12 @@ impl Family {
         for (project, user) in [(HOME, "ben"), (HOME, "vic"), (WORK, "ben")] {
             set_role(&services, &ann, project, user, Role::Editor)?;
         }
+        Ok(Self { services, store })
+    }
 
-        let family = Self { services, store };
+    /// Returns a family that has Ben's file `trip/photo` in `project`.
+    fn with_trip_in(project: &str) -> Result<Self> {
+        let family = Self::without_files()?;
         let drive = family.drive(project)?;
         drive.make_folder(&actor("ann"), NodeId::ROOT, name("trip"), 0o755)?;
         family.save(project, "photo", 5)?;
@@ -81,7 +87,7 @@ impl Family {
         drive.rename(&actor("ben"), (NodeId::ROOT, name("new.tmp")), to)
     }
 
-    fn move_trip(&self, user: &str, from: &str, to: &str) -> Result<Moved> {
+    fn move_trip(&self, user: &str, from: &str, to: &str) -> Result<CompletedMove> {
         let (from, to) = (self.open(from)?, self.open(to)?);
         let request = trip_request(&from)?;
         as_mover(user, |mover| {
@@ -90,7 +96,7 @@ impl Family {
         })
     }
 
-    fn undo(&self, user: &str, project: &str) -> Result<Moved> {
+    fn undo(&self, user: &str, project: &str) -> Result<CompletedMove> {
         let project = self.open(project)?;
         as_mover(user, |mover| {
             self.services.moves().undo(mover, &project, &trip())
@@ -165,7 +171,10 @@ fn trip_request(from: &ProjectHandle) -> Result<MoveRequest> {
     })
 }
 
-fn as_mover(user: &str, run: impl FnOnce(Mover<'_>) -> Result<Moved>) -> Result<Moved> {
+fn as_mover(
+    user: &str,
+    run: impl FnOnce(Mover<'_>) -> Result<CompletedMove>,
+) -> Result<CompletedMove> {
     run(Mover {
         caller: &Caller::operator(user),
         actor: &actor(user),
@@ -415,11 +424,12 @@ fn a_rename_after_the_move_can_be_undone() -> Result<()> {
 fn an_undo_leaves_later_work_in_the_destination() -> Result<()> {
     let family = Family::with_trip_in(HOME)?;
     family.save(HOME, "map", 3)?;
+    family.store.clock.advance(SECOND_NS);
     family.move_trip("ann", HOME, WORK)?;
     family.save(WORK, "photo", 6)?;
     family.save(WORK, "added", 7)?;
 
-    assert!(family.undo("ann", WORK)?.left_changes_since.is_some());
+    assert!(family.undo("ann", WORK)?.has_left_changes);
     let exists = |project| {
         ["photo", "added", "map"]
             .map(|file| family.node(project, &format!("trip/{file}")).is_some())

@@ -50,7 +50,8 @@ fn fill(drive: &Arc<Drive>, len: usize) -> Result<NodeId> {
     Ok(day)
 }
 
-/// Saves `photo` as editors do, by writing a new file and renaming it.
+/// Saves `photo` as editors do, by writing a new file and renaming it. The file is not Ann's, so her
+/// split leaves it in the history.
 fn save_photo(drive: &Arc<Drive>, folder: NodeId, len: usize) -> Result<()> {
     write(drive, "photo.tmp", len)?;
     let to = Destination {
@@ -58,7 +59,8 @@ fn save_photo(drive: &Arc<Drive>, folder: NodeId, len: usize) -> Result<()> {
         replace: Replace::Posix,
         expect: Vec::new(),
     };
-    drive.rename(&actor(), (NodeId::ROOT, name("photo.tmp")), to)
+    let photographer = Actor::new(Frontend::Dav, 0, 0, "pia");
+    drive.rename(&photographer, (NodeId::ROOT, name("photo.tmp")), to)
 }
 
 fn split(services: &Services, caller: &Caller, project: &str) -> Result<String> {
@@ -530,8 +532,8 @@ fn path_to_a_late_change_leaves_the_deletion_and_the_past_intact() -> Result<()>
         assert_eq!(listed[0].inactive, !is_split);
         let path = DrivePath::parse("trip")?;
         let reaching = services
-            .shares()
-            .list_reaching(&ann, HOME, &path, None, 9)?;
+            .readers()
+            .list_links(&ann, HOME, &path, None, 9)?;
         assert!(reaching.items.is_empty());
         let deleted = drive.history().deleted_in_folder(trip, None, 9)?.entries;
         assert_eq!(
