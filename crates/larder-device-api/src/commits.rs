@@ -10,7 +10,7 @@ use crate::content_check::{ContentCheck, HostedChunks};
 use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
 use crate::ranges::GrantedRanges;
 use crate::shared_commit::{shared_count, shared_ops};
-use crate::{Service, device_id};
+use crate::{Service, device_id, ignored};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::{
@@ -56,9 +56,12 @@ pub(crate) async fn push(
         };
 
         add_authors(drive, &actor, &mut entries)?;
+        ignored::sign_marks(&mut entries, device_id(&caller));
+        let deleted = ignored::deleted_nodes(drive, &entries);
         let mut steps = entries.iter().flat_map(|entry| &entry.steps);
         let may_trash = steps.any(|step| old_folders::may_trash(drive, step));
         let outcome = apply_entries(&shared, &actor, &allowed, entries)?;
+        ignored::purge(drive, &actor, device_id(&caller), &deleted)?;
         if may_trash {
             shared.services().drives().old_trash_arrivals().notify_one();
         }

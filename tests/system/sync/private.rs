@@ -6,7 +6,7 @@ use crate::support::disk::text;
 use crate::support::eventually;
 use crate::support::http::Client;
 use crate::support::server::{Server, TestEnv};
-use crate::support::world::publish;
+use crate::support::world::{publish, publish_with};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -71,7 +71,7 @@ fn no_command_sends_larders_own_files() {
             .any(|reason| output.stderr.contains(reason));
         assert!(output.code() != 0 && is_refused, "{output}");
     }
-    let _publisher = publish(&device, &home);
+    let _publisher = publish_with(&device, &home, &["--include-owner-only"]);
 
     for folder in ["synced", "copied/home", "shared"] {
         let has = |name| exists(&server, &format!("/dav/home/{folder}/{name}"));
@@ -398,4 +398,91 @@ fn excluded_items_of_a_published_folder_survive_renames() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn commands_say_what_they_keep_private_and_can_include_it() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let run = |arguments: &[&str]| device.env.run(arguments, TIMEOUT_SECS);
+    let has = |path: &str| exists(&server, &format!("/dav/home/{path}"));
+    let url = format!("http://{}", server.address());
+    let folder = device.path("app");
+    fs::create_dir_all(folder.join("in")).expect("the folder is created");
+    for path in ["app/in/.env", "app/in/key", "app/in/main.c"] {
+        device.write(path, path);
+    }
+    device.write("app/in/.larderignore", ".env");
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+    fs::set_permissions(folder.join("in/key"), mode).expect("the mode is set");
+
+    let output = run(&["copy", "--server", &url, text(&folder), "home"]);
+    assert!(
+        output.code() == 0 && output.stderr.contains("1 item (add --no-ignore"),
+        "{output}"
+    );
+    assert!(has("app/in/key") && !has("app/in/.env"));
+    run(&[
+        "copy",
+        "--server",
+        &url,
+        "--no-ignore",
+        text(&folder),
+        "home",
+    ])
+    .ok();
+    assert!(has("app/in/.env") && !has("app/in/.larderignore"));
+
+    run(&["publish", text(&folder), "home/shared"]).ok();
+    assert!(eventually(
+        || has("shared/in/main.c") && run(&["folders"]).stdout.contains("--include-owner-only")
+    ));
+    assert!(!has("shared/in/key"));
+    run(&[
+        "publish",
+        "--include-owner-only",
+        text(&folder),
+        "home/shared",
+    ])
+    .ok();
+    assert!(eventually(|| has("shared/in/key")));
+
+    run(&["stop"]).ok();
+    fs::remove_file(folder.join("in/.larderignore")).expect("the file is removed");
+    run(&["folders", "start"]).ok();
+    assert!(eventually(|| run(&["folders"])
+        .stdout
+        .contains(".larderignore is missing")));
+    assert!(!has("shared/in/.env"));
+}
+
+#[test]
+fn a_published_file_that_is_ignored_later_leaves_the_history() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let published = device.env.path("published");
+    fs::create_dir_all(published.join("taxes")).expect("the folder is created");
+    let names = ["deleted", "diary", "taxes/2026"];
+    for name in names {
+        fs::write(published.join(name), name).expect("the file is written");
+    }
+    let _publisher = publish(&device.env, &published);
+    let get = |url: &str| {
+        let response = server.client().send("GET", url, &[], b"");
+        response.expect("the server responds").is_success()
+    };
+    for name in names {
+        assert!(eventually(|| get(&format!("/dav/home/shared/{name}"))));
+    }
+
+    fs::remove_file(published.join("deleted")).expect("the file is removed");
+    fs::write(published.join(".larderignore"), "diary\ntaxes\n").expect("the file is written");
+    let has_history = |name| get(&format!("/api/projects/home/versions?path=shared/{name}"));
+    assert!(eventually(|| !exists(&server, "/dav/home/shared/deleted")));
+    let all = ["deleted", "diary", "taxes/2026", "taxes"];
+    assert!(eventually(
+        || all.map(has_history) == [true, false, false, false]
+    ));
 }

@@ -382,7 +382,8 @@ impl<'a> PublishScan<'a> {
                 let warning = format!("{} {SPARED}", String::from_utf8_lossy(&path));
                 self.skip_with_warning(folder, &path, warning);
             } else {
-                self.shared.withdraw_for(Withdrawal::Ignored, folder, &item)?;
+                self.shared
+                    .withdraw_for(Withdrawal::Ignored, folder, &item)?;
             }
         }
         for item in listing.missing {
