@@ -4,6 +4,7 @@
 //! out without a server.
 
 mod bandwidth;
+mod copied_back;
 mod directory;
 mod disasters;
 mod export;

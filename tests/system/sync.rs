@@ -226,7 +226,7 @@ fn a_restored_server_is_rejected_until_the_user_agrees() {
     server.stop();
     fs::remove_dir_all(&data).expect("the folder is removed");
     fs::rename(&backup, &data).expect("the backup is restored");
-    let server = env.start();
+    let server = env.start_restored();
     proxy.redirect(Some(server.address()));
 
     let rejected = device.run(&[]);
@@ -269,7 +269,7 @@ fn start_over_does_not_reuse_ids_the_server_forgot() {
     server.stop();
     fs::remove_dir_all(&data).expect("the folder is removed");
     fs::rename(&backup, &data).expect("the backup is restored");
-    let server = env.start();
+    let server = env.start_restored();
     proxy.redirect(Some(server.address()));
     device.sync(&["--start-over"]);
     assert_eq!(

@@ -330,7 +330,7 @@ fn rolled_back_data_directory_leaves_the_backup_intact() {
     fs::rename(&snapshot, home.data_dir()).expect("the snapshot is put back");
 
     let names = objects.names("");
-    let server = home.start();
+    let server = home.start_restored();
     let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
     assert!(
         failed.code() == 1 && failed.stderr.contains("--restore-from"),

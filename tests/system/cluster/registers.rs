@@ -216,7 +216,7 @@ fn detects_an_unfenced_old_primary() {
         .each_ref()
         .map(|env| env.data_dir().display().to_string());
     crate::support::process::ok("cp", &["-a", &from, &to], 60);
-    let second = envs[1].start();
+    let second = envs[1].start_restored();
     let mut successor = registers.client("successor", second.address());
     successor.read_all();
     successor.write_with_retry();

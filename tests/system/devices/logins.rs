@@ -314,7 +314,7 @@ fn logout_never_drops_a_file_that_a_restored_server_has_lost() {
     world.reconnect();
     laptop.write_and_send();
 
-    let server = restored.start();
+    let server = restored.start_restored();
     world.proxy.redirect(Some(server.address()));
     let logout = laptop.log_out();
     server.stop();

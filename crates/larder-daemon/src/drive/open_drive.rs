@@ -140,7 +140,14 @@ impl OpenDrive {
         {
             tracing::debug!(%error, "failed to record the format of the data directory");
         }
-        Self::assemble(settings, store, mirror)
+
+        // The servers of a cluster replace their directories with the primary's state.
+        let can_be_copy = is_primary && primary_lease(&settings).is_none();
+        let opened = Self::assemble(settings, store, mirror)?;
+        if can_be_copy {
+            opened.restore_hold.close_if_copied(&opened.settings.data)?;
+        }
+        Ok(opened)
     }
 
     /// Opens a server's drive in a store that the caller has opened, for example with other log

@@ -3,6 +3,7 @@
 //! A backup has the users, members, devices, links and passwords of its time. For example, Ben is
 //! removed on Tuesday, and Monday's copy is restored on Friday. The mounts would then upload the
 //! week's files to a project that Ben can read again. Only the operator knows about the removal.
+//! The same goes for a data directory that is put back from a copy.
 //!
 //! The server is closed for as long as `restored.json` exists, whatever the file contains. Removing
 //! a file also works on a full disk.
@@ -10,6 +11,7 @@
 use larder_client::save_json;
 use larder_core::{Error, Result, Timestamp, existing};
 use larder_store::log::Disk;
+use larder_system::birth_mark::{self, BIRTH_FILE};
 use larder_system::data_directory::RESTORED_FILE;
 use larder_system::paths::contains_drive;
 use larder_system::time::{rfc3339, to_local};
@@ -67,6 +69,24 @@ impl RestoreHold {
         }
     }
 
+    /// Closes the drive if its directory `data` is a copy, and treats the directory as the original
+    /// from now on. The caller must have opened the store.
+    ///
+    /// # Errors
+    /// Disk errors, if the drive cannot be closed.
+    pub(crate) fn close_if_copied(&self, data: &Path) -> Result<()> {
+        if !self.is_closed() && birth_mark::is_copy(data) {
+            // A rename works on a full disk, and no crash can leave the copy with neither file.
+            std::fs::rename(data.join(BIRTH_FILE), &self.path)
+                .map_err(|e| Error::io(self.path.display().to_string(), e))?;
+            self.is_closed.store(true, Ordering::Relaxed);
+        }
+        if let Err(error) = birth_mark::renew(data) {
+            tracing::debug!(%error, "failed to mark the data directory as the original");
+        }
+        Ok(())
+    }
+
     /// Returns true if the server rejects its clients.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
@@ -89,9 +109,14 @@ impl RestoreHold {
     /// Disk errors.
     pub(crate) fn release(&self) -> Result<()> {
         let io_error = |e| Error::io(self.path.display().to_string(), e);
+        // The mark of a copy is still there if the disk was too full for a new one.
+        let data = self.path.with_file_name(".");
+        if birth_mark::is_copy(&data) {
+            std::fs::remove_file(data.join(BIRTH_FILE)).map_err(io_error)?;
+        }
         existing(std::fs::remove_file(&self.path).map_err(io_error))?;
         // Without this, a power cut could close the server again.
-        let folder = File::open(self.path.with_file_name("."));
+        let folder = File::open(data);
         folder
             .and_then(|folder| folder.sync_all())
             .map_err(io_error)?;

@@ -185,9 +185,13 @@ impl Checks<'_> {
         }
         Some(Finding {
             summary: "the server is closed to its clients after a restore",
-            detail: hold
-                .restored_as_of()
-                .map(|as_of| format!("access is as it was at {as_of}")),
+            detail: Some(match hold.restored_as_of() {
+                Some(as_of) => format!("access is as it was at {as_of}"),
+                None => {
+                    "the data directory is a copy, so access is as it was when the copy was made"
+                        .to_owned()
+                }
+            }),
             next_step: "If you have removed users, members, devices or links since then, or \
                         changed passwords, do that again. Then run `larder admin dismiss \
                         restored`.",

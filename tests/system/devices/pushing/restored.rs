@@ -108,7 +108,7 @@ fn device_follows_a_restored_server() {
     world.disconnect();
     world.server.take().expect("the server is running").stop();
     restore(&world.server_env, &backup);
-    world.server = Some(world.server_env.start());
+    world.server = Some(world.server_env.start_restored());
     // Advance the change feed past the device's last known position.
     for round in 0..40 {
         put(&world, "new", format!("new {round}").as_bytes());
@@ -170,7 +170,7 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     world.disconnect();
     world.server.take().expect("the server is running").stop();
     restore(&world.server_env, &backup);
-    world.server = Some(world.server_env.start());
+    world.server = Some(world.server_env.start_restored());
     let assert_free_is_rejected = || {
         let rejected = device
             .env
@@ -304,7 +304,7 @@ fn rules_of_a_restored_server_apply_despite_a_known_version() {
     world.disconnect();
     world.server.take().expect("the server is running").stop();
     restore(&world.server_env, &backup);
-    world.server = Some(world.server_env.start());
+    world.server = Some(world.server_env.start_restored());
     exclude(&world, "b");
     world.reconnect();
     assert!(

@@ -26,7 +26,7 @@ fn restore(env: &TestEnv, server: Server) -> Server {
     server.stop();
     fs::remove_dir_all(env.data_dir()).expect("the folder is removed");
     fs::rename(env.path("copy"), env.data_dir()).expect("the copy is restored");
-    env.start()
+    env.start_restored()
 }
 
 #[test]

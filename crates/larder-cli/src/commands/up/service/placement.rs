@@ -18,6 +18,7 @@ use larder_daemon::control::status::StatusResponse;
 use larder_rest_proto::Project;
 use larder_services::HOME;
 use larder_system::actor::user_name;
+use larder_system::birth_mark::{self, BIRTH_FILE};
 use larder_system::data_directory::create_private;
 use larder_system::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
 use serde_json::Value;
@@ -395,6 +396,10 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     if temp.is_symlink() {
         fs::remove_file(&temp).map_err(io_error(&temp))?;
         return Err(replaced_error(shown));
+    }
+    // This copy is as new as the drive, so the server must not close as it does after a restore.
+    if from.join(BIRTH_FILE).is_file() && !birth_mark::is_copy(from) {
+        fs::remove_file(temp.join(BIRTH_FILE)).map_err(io_error(&temp))?;
     }
     run("sync", &["-f", &temp_name])?;
 
