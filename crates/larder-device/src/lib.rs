@@ -19,6 +19,7 @@
 //! - `pins` says whether everything that is pinned is on the device, and `fit` whether more fits.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `disk` makes room for the writers that wait for space.
+//! - `unsent` finds the changes that have to reach the server before a link is created.
 //! - `moves` moves files between the projects of a mount.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
@@ -57,4 +58,5 @@ pub mod sent_marker;
 pub mod session;
 mod state_file;
 pub mod transfers;
+pub mod unsent;
 mod wanted_files;

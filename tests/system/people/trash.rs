@@ -166,7 +166,7 @@ fn a_trashed_file_is_deleted_until_the_file_manager_restores_it() {
         assert_eq!(deleted_paths(&world), ["docs/a.txt"]);
         assert!(download().ends_with("404"));
         let links = world.server_env.run(&["share", "list"], TIMEOUT_SECS);
-        assert!(links.stdout.contains("(deleted)"), "{links}");
+        assert!(links.stdout.contains("docs/a.txt (ended)"), "{links}");
 
         let copy = env.path("copy");
         let arguments = ["copy", "home", &copy.display().to_string()];

@@ -73,7 +73,7 @@ fn a_folder_is_synced_or_a_problem_until_it_is_removed() {
 }
 
 #[test]
-fn a_link_into_a_folder_with_unsent_changes_comes_with_a_warning() {
+fn a_link_waits_for_the_deletions_in_a_synced_folder() {
     let env = TestEnv::new();
     let server = env.start();
     server.client().ok("MKCOL", "/dav/home/docs2", &[], b"");
@@ -83,25 +83,70 @@ fn a_link_into_a_folder_with_unsent_changes_comes_with_a_warning() {
     device.sync(&["--keep"]);
     device.push().ok();
     let url = format!("http://{}", server.address());
-    let warns = |path: &str| {
+    let is_refused = |path: &str| {
         let arguments = ["share", "add", "--yes", "--server", &url, path];
         let output = process::start(&mut device.env.command(&arguments))
             .feed(PASSWORD.as_bytes())
             .finish(TIMEOUT_SECS);
-        output.ok().stderr.contains("may have unsent changes")
+        let is_refused = output.stderr.contains("has unsent changes");
+        assert_eq!(output.code() != 0, is_refused, "{output}");
+        is_refused
     };
 
     device.larder(&["pause"]).ok();
     fs::remove_file(device.path("private")).expect("the file is deleted");
     let paths = ["home", "home/docs", "home/docs/public", "home/docs2"];
-    assert_eq!(paths.map(warns), [true, true, true, false]);
+    assert_eq!(paths.map(is_refused), [true, true, false, false]);
 
     device.larder(&["resume"]).ok();
-    device.push().ok();
-    assert!(!warns("home/docs"));
+    assert!(!is_refused("home/docs"));
+    assert!(!has(&server, "private"));
 
     device.larder(&["stop"]).ok();
-    assert!(warns("home/docs"));
+    assert!(!is_refused("home/docs"));
+    device.write("public", "redacted");
+    assert!(is_refused("home/docs"));
+}
+
+#[test]
+fn a_link_shows_no_files_of_another_folder_with_its_name() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let write_passport = |folder: &str| {
+        fs::create_dir(device.path(folder)).expect("the folder is created");
+        device.write(&format!("{folder}/passport"), "private");
+    };
+    write_passport("old");
+    device.sync(&[]);
+    let then = jiff::Timestamp::now().to_string();
+
+    server
+        .client()
+        .ok("DELETE", &format!("{DAV}/old"), &[], b"");
+    for folder in ["old", "new"] {
+        let path = format!("{DAV}/{folder}");
+        server.client().ok("MKCOL", &path, &[], b"");
+        env.run(
+            &["share", "add", &format!("home/docs/{folder}")],
+            TIMEOUT_SECS,
+        )
+        .ok();
+    }
+
+    // Both the REST API and the command know the links.
+    let body = json!({ "path": "docs", "at": then }).to_string();
+    let restore = "/api/projects/home/versions/restore";
+    let restored = server
+        .client()
+        .ok("POST", restore, &[JSON], body.as_bytes());
+    assert_eq!(restored.json()["problem_count"], 1);
+    let restored = env.run(&["restore", "home/docs", "--at", &then], TIMEOUT_SECS);
+    assert_eq!(restored.code(), 1, "{restored}");
+
+    write_passport("new");
+    assert_eq!(device.sync(&[])["conflicts"], json!(["new"]));
+    assert!(!has(&server, "old/passport") && !has(&server, "new/passport"));
 }
 
 #[test]

@@ -419,7 +419,7 @@ fn round_trip(
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{
-        Attach, CountWrittenFiles, Emblems, IsReadyToShare, IsSent, Metrics, Push, Status, Why,
+        Attach, CountWrittenFiles, Emblems, FindUnsent, IsSent, Metrics, Push, Status, Why,
         WhyFetched,
     };
     matches!(
@@ -430,7 +430,7 @@ fn is_read_only(request: &ControlRequest) -> bool {
             | CountWrittenFiles { .. }
             | Status { .. }
             | Emblems { .. }
-            | IsReadyToShare { .. }
+            | FindUnsent { .. }
             | IsSent { .. }
             | Metrics
             | Push { .. }

@@ -158,8 +158,8 @@ impl RequestHandler {
             ControlRequest::IsSent { path } => {
                 encode(self.is_sent(&project()?, &DrivePath::from_text(&path)?))
             }
-            ControlRequest::IsReadyToShare { path } => {
-                encode(self.is_ready_to_share(&project()?, &DrivePath::from_text(&path)?))
+            ControlRequest::FindUnsent { project, path } => {
+                encode(self.find_unsent(&project, &DrivePath::from_text(&path)?))
             }
             ControlRequest::PutBack => encode(self.put_back(selected)),
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
@@ -285,7 +285,9 @@ impl RequestHandler {
             ControlRequest::Store(request) => self.maintain(selected, request, progress),
             ControlRequest::Rest { call, user } => self.call(&call, user, progress),
             ControlRequest::RestOnDrive { call } => {
-                call.run_on_drive(&project()?.drive, actor::server(), None)
+                let project = project()?;
+                let has_link = |folder| project.has_link(folder);
+                call.run_on_drive(&project.drive, actor::server(), None, &has_link)
             }
         }
     }

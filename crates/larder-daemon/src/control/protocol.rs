@@ -70,8 +70,10 @@ pub enum ControlRequest {
         /// The path in the project, as the REST API spells it. It need not exist.
         path: String,
     },
-    /// Tell whether a link to a path would show only what this device shows there.
-    IsReadyToShare {
+    /// Find an unsent change that a link to a path would miss, in a mount or in a local folder.
+    FindUnsent {
+        /// The project's ID or name. The device need not mirror the project.
+        project: String,
         /// The path in the project, as the REST API spells it.
         path: String,
     },

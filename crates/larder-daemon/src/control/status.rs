@@ -24,6 +24,7 @@ use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::{DeviceFolder, FolderState, SpaceUsage, TransferList};
 use larder_services::HOME;
 use larder_sync::evictor::DiskUsage;
+use larder_sync::folder::UnsentAt;
 use larder_sync::{HeldChanges, PublishStatus, UploadState};
 use larder_system::clock::tick;
 use larder_system::json_path;
@@ -683,13 +684,12 @@ impl RequestHandler {
         Ok(project.drive.unsaved().is_empty() && !session.pusher.uploads().has_changes_at(path)?)
     }
 
-    /// Returns true if the server has `path`, and shows nothing there that this device has removed
-    /// or replaced.
-    pub fn is_ready_to_share(&self, project: &OpenProject<'_>, path: &DrivePath) -> Result<bool> {
-        let Some(session) = project.remote_session() else {
-            return Ok(true);
-        };
-        Ok(!session.pusher.uploads().is_server_outdated_at(path)?)
+    /// Returns what this device has yet to send at or below `path`. A server has nothing to send.
+    pub fn find_unsent(&self, project: &str, path: &DrivePath) -> Result<UnsentAt> {
+        match self.opened().device() {
+            Some(device) => larder_device::unsent::find(device, project, path),
+            None => Ok(UnsentAt::Nothing),
+        }
     }
 
     /// Sends changes now, even changes that would normally be delayed. This is what distinguishes

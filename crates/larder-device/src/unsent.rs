@@ -1,0 +1,76 @@
+//! Finds the unsent changes that a new share link would miss.
+//!
+//! For example, Anna deletes the private photos in a folder, and shares the folder at once. Until
+//! the server has the deletions, the link would show those photos.
+
+use crate::device::Device;
+use crate::folders::pair::SyncPair;
+use crate::folders::{Folder, FolderMode};
+use larder_core::{DrivePath, Result};
+use larder_policy::folder_sync::TreePath;
+use larder_policy::folder_sync::path::join;
+use larder_sync::folder::find_unsent;
+
+pub use larder_sync::folder::UnsentAt;
+
+/// Returns what the mounts, synced folders and published folders of `device` have yet to send at or
+/// below `path`. `project` is an ID or a name.
+///
+/// # Errors
+/// Errors from the store, or from reading a folder's journal.
+pub fn find(device: &Device, project: &str, path: &DrivePath) -> Result<UnsentAt> {
+    let known = device.known();
+    let mut folders = device.folders().all();
+    let named_folder = folders.iter().find(|folder| folder.project_name == project);
+    let id = match (known.find(project), named_folder) {
+        (Some(found), _) => found.id.clone(),
+        (None, Some(folder)) => folder.project.clone(),
+        (None, None) => project.to_owned(),
+    };
+
+    // This includes the outboxes of published folders.
+    for session in device.sessions() {
+        if session.id == id && session.pusher.uploads().is_server_outdated_at(path)? {
+            return Ok(UnsentAt::Change(None));
+        }
+    }
+
+    folders.retain(|folder| folder.project == id);
+    let mut unsent = UnsentAt::Nothing;
+    for folder in folders {
+        let remote = DrivePath::parse(folder.remote.as_str())?;
+        if let Some(part) = covered_part(&remote, path) {
+            unsent = unsent.max(find_in_folder(device, &folder, &part)?);
+        }
+    }
+    Ok(unsent)
+}
+
+/// Returns the path within the folder at `remote` that a link to `shared` covers, if any.
+fn covered_part(remote: &DrivePath, shared: &DrivePath) -> Option<TreePath> {
+    if remote.names().starts_with(shared.names()) {
+        return Some(TreePath::new());
+    }
+    let names = shared.names().strip_prefix(remote.names())?.iter();
+    Some(names.fold(TreePath::new(), |path, name| join(&path, name.as_bytes())))
+}
+
+fn find_in_folder(device: &Device, folder: &Folder, path: &[u8]) -> Result<UnsentAt> {
+    if let FolderMode::Sync(options) = &folder.mode {
+        let Some(pair) = SyncPair::of(folder, device.deps.login.id()) else {
+            return Ok(UnsentAt::NewItem);
+        };
+        let sync_deletions = !options.keep_deleted;
+        return find_unsent(&pair.data, &folder.local, path, sync_deletions);
+    }
+
+    for session in device.sessions() {
+        if let Some(files) = session.published_files.get()
+            && files.dir() == folder.local
+        {
+            return files.find_unsent(path);
+        }
+    }
+    // A published folder cannot be compared while it is stopped.
+    Ok(UnsentAt::in_file(&folder.local))
+}
