@@ -57,7 +57,6 @@ impl<S: EventSource> Session<S> {
                         .send_notifications(&mut self.listener, &mut self.socket)
                         .await?
                 }
-                None if self.listener.is_logged_out() => return Err(CloseReason::LOGGED_OUT),
                 None => return Err(CloseReason::Close(CloseCode::Away)),
             }
         }
@@ -81,7 +80,11 @@ impl Listener {
                 source,
                 transfers,
             };
-            let Err(reason) = session.send_events().await;
+            let Err(mut reason) = session.send_events().await;
+            // A logout also makes the events that are being read fail.
+            if matches!(reason, CloseReason::Close(_)) && session.listener.is_logged_out() {
+                reason = CloseReason::LOGGED_OUT;
+            }
             session.socket.close(reason).await;
         })
     }

@@ -82,11 +82,15 @@ impl<'a> SocketReader<'a> {
         bytes
     }
 
-    /// Waits until the server closes the socket, and returns the code. Pings get no response, because
-    /// the connection may be gone already.
+    /// Waits until the server closes the socket, and returns the code. Skips the events that were
+    /// already on their way. Pings get no response, because the connection may be gone.
     pub(super) fn close_code(&mut self) -> u16 {
         let mut head = self.read_bytes(2);
-        while head == [PING, 0] {
+        while head[0] != CLOSE {
+            let length = self.payload_length(head[1]);
+            if length > 0 {
+                self.read_bytes(length);
+            }
             head = self.read_bytes(2);
         }
         assert_eq!(head, [CLOSE, 2]);
@@ -103,8 +107,13 @@ impl<'a> SocketReader<'a> {
             head = self.read_bytes(2);
         }
         assert_eq!(head[0], TEXT, "{head:?}");
-        if head[1] < EXTENDED_LENGTH {
-            return head[1].into();
+        self.payload_length(head[1])
+    }
+
+    /// Returns the length of the payload of a frame with this second byte.
+    fn payload_length(&mut self, length_byte: u8) -> usize {
+        if length_byte < EXTENDED_LENGTH {
+            return length_byte.into();
         }
         let length = self.read_bytes(2);
         u16::from_be_bytes([length[0], length[1]]).into()
