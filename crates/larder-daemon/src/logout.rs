@@ -16,6 +16,7 @@ use larder_device::login::remove_device;
 use larder_device::paused_paths::PAUSED_FILE;
 use larder_device::project_url::device_directory;
 use larder_device::sent_marker;
+use larder_sync::folder::IGNORE_MEMORY_DIR;
 use larder_system::data_directory::ORIGIN_FILE;
 use larder_system::directory_format::FORMAT_FILE;
 use larder_system::paths;
@@ -28,7 +29,7 @@ use std::{fs, io};
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a device stores in its data directory. The origin file comes last, so that the remains of
 /// an interrupted removal still have an owner.
-const CACHE_ENTRIES: [&str; 19] = [
+const CACHE_ENTRIES: [&str; 20] = [
     "segments",
     "index",
     "staging",
@@ -43,6 +44,7 @@ const CACHE_ENTRIES: [&str; 19] = [
     MIRRORS_FILE,
     PAUSED_FILE,
     FOLDERS_FILE,
+    IGNORE_MEMORY_DIR,
     MOUNT_POINTS_FILE,
     sent_marker::FILE_NAME,
     FORMAT_FILE,

@@ -436,6 +436,31 @@ fn symlinks_expose_nothing_outside_the_folder() {
 }
 
 #[test]
+fn owner_only_files_are_shown_only_on_request() {
+    let env = with_folder();
+    write(&env, "2019/.larderignore", b"diary");
+    for name in ["2019/diary", "2019/key"] {
+        write(&env, name, b"secret");
+        let path = env.path("photos").join(name);
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("the mode is set");
+    }
+    let statuses = |server: &Server| {
+        ["notes", "key", "diary"]
+            .map(|name| status(server, "GET", &format!("/dav/photos/2019/{name}")))
+    };
+
+    let server = start_and_scan(&env);
+    assert_eq!(statuses(&server), [200, 404, 404]);
+    let output = env.run(&["status"], TIMEOUT_S);
+    assert!(output.stdout.contains("2019/key was skipped"), "{output}");
+    server.kill();
+
+    fs::remove_file(env.path("photos/2019/.larderignore")).expect("the file is removed");
+    let env = env.with_args(&["--show-owner-only"]);
+    assert_eq!(statuses(&start_and_scan(&env)), [200, 200, 404]);
+}
+
+#[test]
 fn secret_files_are_never_shown() {
     let outer = TestEnv::new();
     let path = |name: &str| outer.path(name).display().to_string();
@@ -469,7 +494,7 @@ fn secret_files_are_never_shown() {
             "--oidc-client-id",
             "larder",
         ])
-        .with_args(&["--oidc-client-secret", &path("oidc")]);
+        .with_args(&["--oidc-client-secret", &path("oidc"), "--show-owner-only"]);
     let server = start_and_scan(&env);
     assert_eq!(get(&server, NOTES), b"to do");
     for name in ["key", "oidc", "toml"] {
@@ -486,7 +511,9 @@ fn the_data_directory_stays_hidden_when_it_is_moved() {
     let outer = TestEnv::new();
     write(&outer, "apps/notes", b"to do");
     let setting = format!("show = {}", json!([outer.path("photos")]));
-    let env = TestEnv::in_folder(&outer.path("photos/apps")).with_config(&setting);
+    let env = TestEnv::in_folder(&outer.path("photos/apps"))
+        .with_config(&setting)
+        .with_args(&["--show-owner-only"]);
     let server = start_and_scan(&env);
     fs::rename(outer.path("photos/apps"), outer.path("photos/moved"))
         .expect("the folder is renamed");
@@ -544,8 +571,9 @@ fn the_data_directory_is_never_shown() {
     let outer = TestEnv::new();
     write(&outer, "notes", b"to do");
     let setting = |dir: &Path| format!("show = {}", json!([dir]));
-    let env =
-        TestEnv::in_folder(&outer.path("photos")).with_config(&setting(&outer.path("photos")));
+    let env = TestEnv::in_folder(&outer.path("photos"))
+        .with_config(&setting(&outer.path("photos")))
+        .with_args(&["--show-owner-only"]);
     let server = start_and_scan(&env);
     let found = server
         .client()

@@ -29,6 +29,9 @@ pub struct PublishArgs {
     /// Whether the server stores the content that others have read
     #[arg(long, value_name = "WHAT", value_enum, default_value = "cache")]
     keep_at_server: KeepAtServer,
+    /// Also publish new files and folders that only their owner may read
+    #[arg(long)]
+    include_owner_only: bool,
     /// Change nothing if the folder is empty or was replaced, and more than this percentage of the
     /// published files is missing. This guards against an unmounted disk. Applies to the next scan
     /// only [default: 50, and at most 1000 files]
@@ -68,6 +71,7 @@ impl PublishArgs {
         let login = target::server(self.server.as_deref())?;
         let mode = FolderMode::Publish(PublishOptions {
             keep: self.keep_at_server.into(),
+            with_owner_only: self.include_owner_only,
             max_delete: self.max_delete,
         });
         let remote = folders::destination(context, &login, &self.to)?;

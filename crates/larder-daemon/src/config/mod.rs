@@ -106,6 +106,7 @@ struct ConfigFile {
     notify: Option<String>,
     #[serde(default, deserialize_with = "list")]
     show: Option<Vec<String>>,
+    show_owner_only: Option<bool>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,
     audit_days: Option<u32>,

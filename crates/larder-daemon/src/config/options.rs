@@ -310,6 +310,19 @@ pub struct ServerOptions {
         help_heading = "Existing folders"
     )]
     pub show: Option<Vec<PathBuf>>,
+    /// Also show new files and folders that only their owner may read
+    #[arg(
+        long,
+        env = "LARDER_SHOW_OWNER_ONLY",
+        value_name = "true|false",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    #[arg(help_heading = "Existing folders")]
+    pub show_owner_only: Option<bool>,
     /// Run in the background once ready
     #[arg(long, help_heading = None::<&str>)]
     pub daemon: bool,

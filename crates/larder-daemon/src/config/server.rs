@@ -79,6 +79,8 @@ pub struct ServerSettings {
     pub remembers_notify: bool,
     /// The folders to show in place, as absolute paths. They need not exist.
     pub show: Vec<PathBuf>,
+    /// True if shown folders include new items that only their owner may read.
+    pub shows_owner_only: bool,
     /// The files that a shown folder leaves out, in addition to those of the store's settings.
     pub own_files: OwnFiles,
 }
@@ -170,6 +172,10 @@ impl Config {
             notify: self.notify(options)?,
             remembers_notify: options.notify.is_some(),
             show: self.show(options)?,
+            shows_owner_only: options
+                .show_owner_only
+                .or(self.file.show_owner_only)
+                .unwrap_or(false),
             own_files: self.own_files(&GlobalOptions::default(), options),
         })
     }

@@ -6,7 +6,7 @@ use crate::config::server::ServerSettings;
 use larder_core::{Error, Result};
 use larder_drive::Actor;
 use larder_services::{Services, ShownProject};
-use larder_sync::folder::OwnFiles;
+use larder_sync::folder::{IGNORE_MEMORY_DIR, OwnFiles};
 use larder_sync::{Publication, PublishStatus};
 use larder_system::actor;
 use parking_lot::Mutex;
@@ -47,6 +47,8 @@ impl ShownFolders {
         for dir in &server.show {
             let state = match self.show(
                 services,
+                store,
+                server,
                 dir,
                 own_files.with([resolved(dir).join("lost+found")]),
             ) {
@@ -64,7 +66,14 @@ impl ShownFolders {
     }
 
     /// Starts the publisher of a folder, and returns the name of its project.
-    fn show(&self, services: &Services, dir: &Path, own_files: OwnFiles) -> Result<String> {
+    fn show(
+        &self,
+        services: &Services,
+        store: &StoreSettings,
+        server: &ServerSettings,
+        dir: &Path,
+        own_files: OwnFiles,
+    ) -> Result<String> {
         own_files.check_outside(dir)?;
         let ShownProject {
             number,
@@ -77,10 +86,19 @@ impl ShownFolders {
             suppresses_loss_alerts: true,
             ..actor::server()
         };
-        let publication =
-            Publication::start_in_place(drive, actor, dir.to_owned(), own_files, |source| {
+        let memory_name = format!("{}.json", number.0);
+        let ignore_memory = store.data.join(IGNORE_MEMORY_DIR).join(memory_name);
+        let publication = Publication::start_in_place(
+            drive,
+            actor,
+            dir.to_owned(),
+            own_files,
+            server.shows_owner_only,
+            ignore_memory,
+            |source| {
                 services.hosts().attach_folder(number, source);
-            })?;
+            },
+        )?;
         self.0.lock().insert(dir.to_owned(), publication);
         Ok(name)
     }

@@ -55,6 +55,9 @@ pub enum FolderMode {
 pub struct PublishOptions {
     /// How much of the content the server keeps after others have read it.
     pub keep: KeepHosted,
+    /// Whether to also publish new items that only their owner may read.
+    #[serde(default)]
+    pub with_owner_only: bool,
     /// The percentage of files that may be missing from an empty or replaced folder. The next scan
     /// clears it, so that a disk that is missing later is not taken for a deletion.
     pub max_delete: Option<u8>,

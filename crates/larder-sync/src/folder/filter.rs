@@ -1,16 +1,20 @@
-//! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list,
+//! Excludes paths from sync if they match a `.larderignore` file or the user's exclude list,
 //! and optionally if the device's selective sync rules hide them.
 //!
 //! Excluded paths are never deleted. Each side keeps whatever it has.
 //!
-//! No change on the server may expose an excluded item. The ignore file is therefore not synced,
+//! No change on the server may expose an excluded item. Ignore files are therefore not synced,
 //! folders never carry items out of their exclusion, and local items that the rules stop hiding are
-//! added to the ignore file.
+//! added to an ignore file.
 //!
 //! If the folder is the root of a disk, it contains the desktop's trash. The trash is always
 //! excluded, so that trashing a file deletes it on the server.
 
 use super::entry::EntryStat;
+use super::ignore_files::{
+    IGNORE_FILE, IgnoreFiles, MAX_IGNORE_FILE_BYTES, Patterns, is_ignore_file, pattern_for,
+    relative,
+};
 use super::journal::{Journal, JournalRecord};
 use super::location::RemotePaths;
 use super::own_files::OwnFiles;
@@ -18,7 +22,6 @@ use super::pair::{FolderDeps, FolderSettings};
 use super::root::LocalRoot;
 use super::selection::Selection;
 use super::summary::display_path;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use larder_core::{ChunkId, Error, ErrorKind, Name, Node, Result};
 use larder_device_proto::RulesRecord;
 use larder_drive::{is_trash_name, unmoved_rules};
@@ -27,20 +30,12 @@ use larder_policy::folder_sync::path::{ancestors, is_below, join, name, rebase};
 use larder_policy::folder_sync::{ItemId, Rows, SyncAction, SyncPlan, TreePath};
 use larder_policy::selective_sync::Rule;
 use larder_store::log::Disk;
-use rustix::fs::{self, FileType, Mode, OFlags};
-use rustix::io::Errno;
+use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use std::ffi::OsStr;
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::ffi::OsStrExt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
-/// The ignore file at the root of the synced folder.
-pub(super) const IGNORE_FILE: &str = ".larderignore";
-/// Maximum size of the ignore file, which is read in every round.
-const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
 /// The file in the pair's data directory with the [`AppliedRules`] of the last selective run.
 const RULES_FILE: &str = "rules";
 /// The comment above the patterns that Larder adds to the ignore file.
@@ -49,10 +44,11 @@ const KEPT_COMMENT: &str =
 
 /// Decides which paths are synced or published.
 pub(crate) struct Filter {
-    /// The patterns of the ignore file, in gitignore(5) syntax.
-    ignore_file: Gitignore,
+    pub(crate) ignore_files: Arc<IgnoreFiles>,
+    /// The hash of `ignore_files` when this filter was made. A scan may find more of them.
+    ignore_files_hash: u64,
     /// The patterns of the user's exclude list.
-    exclude_list: Gitignore,
+    exclude_list: Patterns,
     /// The device's rules, if they apply.
     selection: Selection,
     /// The local items that the rules name, which stay excluded if they are renamed during a round.
@@ -80,7 +76,7 @@ struct AppliedRules {
 struct RulesChange {
     applied: AppliedRules,
     /// The local items that were excluded then, and that no rule excludes now.
-    exposed: Vec<TreePath>,
+    exposed: BTreeSet<TreePath>,
 }
 
 impl AppliedRules {
@@ -104,15 +100,16 @@ impl Filter {
     /// Returns the current filter of a pair, without writing anything.
     ///
     /// # Errors
-    /// Same as [`Filter::read`]; `Invalid` if the rules hide the whole folder; errors from the
+    /// Same as [`Filter::new`]; `Invalid` if the rules hide the whole folder; errors from the
     /// server.
     pub(super) fn load(
         deps: &FolderDeps,
         settings: &FolderSettings,
         root: &LocalRoot,
         paths: &RemotePaths,
+        ignore_files: &Arc<IgnoreFiles>,
     ) -> Result<Self> {
-        let mut filter = Self::read(&deps.local, &settings.excluded, &deps.own_files)?;
+        let mut filter = Self::new(root, ignore_files, &settings.excluded, &deps.own_files)?;
         if !settings.is_selective {
             return Ok(filter);
         }
@@ -157,26 +154,39 @@ impl Filter {
             });
         }
         if !exposed.is_empty() {
-            let patterns = extended_ignore_file(&deps.local, &exposed)?;
-            filter.ignore_file = compile(IGNORE_FILE, &patterns)?;
-            filter.hash ^= ChunkId::from_body(patterns.as_bytes()).prefix();
+            filter.hash ^= ChunkId::from_body(&exposed.join(&0)).prefix();
         }
+        let exposed = exposed.into_iter().collect();
+        filter.extended_ignore_files(&exposed)?;
         filter.rules_change = Some(RulesChange { applied, exposed });
         Ok(filter)
     }
 
-    /// Combines the patterns in `.larderignore`, the user's `excluded` patterns and `own_files`.
+    /// Reads `ignore_files` again, and combines them with the user's `excluded` patterns and
+    /// `own_files`.
     ///
     /// # Errors
-    /// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
-    /// local I/O error.
-    pub(crate) fn read(folder: &Path, excluded: &str, own_files: &OwnFiles) -> Result<Self> {
-        let ignored = read_ignore_file(&folder.join(IGNORE_FILE))?;
-        let own_paths = own_files.locate_in(folder);
-        let hashed = [ignored.as_bytes(), excluded.as_bytes(), &own_paths.join(&0)].join(&0);
+    /// `Invalid` or `TooLarge` for a pattern or an ignore file that cannot work.
+    pub(super) fn new(
+        root: &LocalRoot,
+        ignore_files: &Arc<IgnoreFiles>,
+        excluded: &str,
+        own_files: &OwnFiles,
+    ) -> Result<Self> {
+        ignore_files.refresh(root)?;
+        let ignore_files_hash = ignore_files.hash();
+        let folder = root.absolute(b"");
+        let own_paths = own_files.locate_in(&folder);
+        let hashed = [
+            &ignore_files_hash.to_be_bytes()[..],
+            excluded.as_bytes(),
+            &own_paths.join(&0),
+        ]
+        .join(&0);
         Ok(Self {
-            ignore_file: compile(IGNORE_FILE, &ignored)?,
-            exclude_list: compile("--exclude-from", excluded)?,
+            ignore_files: ignore_files.clone(),
+            ignore_files_hash,
+            exclude_list: Patterns::parse("the --exclude-from file", excluded, Some(&folder))?,
             selection: Selection::default(),
             named_items: BTreeSet::new(),
             own_files: own_files.clone(),
@@ -187,14 +197,56 @@ impl Filter {
         })
     }
 
-    /// Records new rules, after adding the items that they would expose to the ignore file.
-    pub(super) fn save_rules(&self, deps: &FolderDeps) -> Result<()> {
+    /// Like [`Filter::new`], for a folder whose ignore files are not remembered.
+    #[cfg(test)]
+    pub(crate) fn read(
+        folder: &Path,
+        excluded: &str,
+        own_files: &OwnFiles,
+    ) -> Result<Self> {
+        let root = LocalRoot::open(folder, String::new(), Arc::default())?;
+        Self::new(&root, &Arc::default(), excluded, own_files)
+    }
+
+    /// Returns true if a scan has found new or changed ignore files since this filter was made.
+    /// Their patterns apply at once, but [`Filter::hash`] does not cover them.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.ignore_files.hash() != self.ignore_files_hash
+    }
+
+    /// Returns the new texts of the ignore files that have to exclude `paths`, by their folders.
+    fn extended_ignore_files(
+        &self,
+        paths: &BTreeSet<TreePath>,
+    ) -> Result<BTreeMap<TreePath, String>> {
+        let mut texts = BTreeMap::new();
+        for path in paths {
+            let folder = self.ignore_files.nearest_folder(path);
+            let pattern = pattern_for(relative(path, &folder));
+            let text = texts.entry(folder).or_insert_with_key(|folder| {
+                format!("{}\n{KEPT_COMMENT}\n", self.ignore_files.text(folder))
+            });
+            text.push_str(&pattern);
+            text.push('\n');
+
+            if text.len() as u64 > MAX_IGNORE_FILE_BYTES {
+                let count = paths.len();
+                let message =
+                    format!("this device's new rules would upload {count} excluded items");
+                return Err(Error::new(ErrorKind::TooLarge, message)
+                    .with_hint(format!("exclude them in {IGNORE_FILE} for one run")));
+            }
+        }
+        Ok(texts)
+    }
+
+    /// Records new rules, after adding the items that they would expose to the ignore files.
+    pub(super) fn save_rules(&self, deps: &FolderDeps, root: &LocalRoot) -> Result<()> {
         let Some(RulesChange { applied, exposed }) = &self.rules_change else {
             return Ok(());
         };
-        if !exposed.is_empty() {
-            let patterns = extended_ignore_file(&deps.local, exposed)?;
-            Disk::new(deps.local.clone(), None).replace(IGNORE_FILE, patterns.as_bytes())?;
+        for (folder, text) in self.extended_ignore_files(exposed)? {
+            Disk::new(root.absolute(&folder), None).replace(IGNORE_FILE, text.as_bytes())?;
         }
         let json = serde_json::to_vec(applied).expect("plain values always serialize");
         Disk::new(deps.data_dir.clone(), None).replace(RULES_FILE, &json)
@@ -220,12 +272,17 @@ impl Filter {
 
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
     pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
-        let file = Path::new(OsStr::from_bytes(path));
+        self.always_excludes(path, is_folder) || self.ignore_files.excludes(path, is_folder)
+    }
+
+    /// Returns true if `path` is excluded whatever the ignore files say.
+    fn always_excludes(&self, path: &[u8], is_folder: bool) -> bool {
+        let change = self.rules_change.as_ref();
         is_internal(name(path))
             || (is_folder && is_trash_name(path))
             || self.own_paths.iter().any(|own| own == path)
-            || self.ignore_file.matched(file, is_folder).is_ignore()
-            || self.exclude_list.matched(file, is_folder).is_ignore()
+            || change.is_some_and(|change| change.exposed.contains(path))
+            || self.exclude_list.excludes(path, is_folder) == Some(true)
             || self.selection.hides(path, is_folder)
     }
 
@@ -247,13 +304,20 @@ impl Filter {
         {
             return false;
         }
-        if self.ignore_file.is_empty() && self.exclude_list.is_empty() && self.selection.is_empty()
+        if self.ignore_files.is_empty()
+            && self.exclude_list.is_empty()
+            && self.selection.is_empty()
+            && self.rules_change.is_none()
         {
             return true;
         }
 
         let affected = self.find(root, from, |path, is_folder, _| {
-            self.excludes(path, is_folder) != self.excludes(&rebase(path, from, to), is_folder)
+            let is_excluded_afterward = self.always_excludes(&rebase(path, from, to), is_folder)
+                || self
+                    .ignore_files
+                    .excludes_after_move(path, is_folder, (from, to));
+            self.excludes(path, is_folder) != is_excluded_afterward
         });
         affected.is_empty()
     }
@@ -340,7 +404,7 @@ impl Filter {
     }
 
     /// Returns true if `path` or any of its ancestors is excluded.
-    pub(super) fn excludes_with_ancestors(&self, path: &[u8], is_folder: bool) -> bool {
+    pub(crate) fn excludes_with_ancestors(&self, path: &[u8], is_folder: bool) -> bool {
         let excludes_folder = |folder: &[u8]| self.excludes(folder, true);
         self.excludes(path, is_folder) || ancestors(path).any(excludes_folder)
     }
@@ -383,166 +447,7 @@ pub(super) fn check_remote_ignore_file(deps: &FolderDeps, folder: &Node) -> Resu
         .with_hint("download it into the local folder, or create an empty one there"))
 }
 
-/// Returns true for the names of sync's own files. An ignore file counts at any depth, because a
-/// subfolder may be synced separately, and in any case, because the disk may ignore case.
+/// Returns true for the names of sync's own files.
 pub(super) fn is_internal(name: &[u8]) -> bool {
-    LocalRoot::is_reserved(name) || name.eq_ignore_ascii_case(IGNORE_FILE.as_bytes())
-}
-
-/// Returns the text of the ignore file in `folder`, followed by a pattern for each of `paths`.
-fn extended_ignore_file(folder: &Path, paths: &[TreePath]) -> Result<String> {
-    let mut lines = vec![
-        read_ignore_file(&folder.join(IGNORE_FILE))?,
-        KEPT_COMMENT.to_owned(),
-    ];
-    lines.extend(paths.iter().map(|path| pattern_for(path)));
-    let text = lines.join("\n") + "\n";
-
-    if text.len() as u64 > MAX_IGNORE_FILE_BYTES {
-        let message = format!(
-            "this device's new rules would upload {} excluded items",
-            paths.len()
-        );
-        return Err(Error::new(ErrorKind::TooLarge, message)
-            .with_hint(format!("exclude them in {IGNORE_FILE} for one run")));
-    }
-    Ok(text)
-}
-
-/// Returns a pattern for `path`, with the wildcard `?` for every byte that might be special.
-fn pattern_for(path: &[u8]) -> String {
-    let mut pattern = String::from("/");
-    for chunk in path.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character.is_alphanumeric() || "/.-_".contains(character) {
-                pattern.push(character);
-            } else {
-                pattern += &"?".repeat(character.len_utf8());
-            }
-        }
-        pattern += &"?".repeat(chunk.invalid().len());
-    }
-    pattern
-}
-
-/// Reads the file at `path`, treating a missing file as empty. Symlinks are not followed, because
-/// another user could have pointed one at a private file, and error messages about the content are
-/// reported to the server.
-fn read_ignore_file(path: &Path) -> Result<String> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    match fs::open(path, flags, Mode::empty()) {
-        Ok(file) => {
-            let file = File::from(file);
-            let is_file = file.metadata().is_ok_and(|found| found.is_file());
-            if is_file {
-                read_text(file)
-            } else {
-                Ok(String::new())
-            }
-        }
-        // Opening a socket fails with `NXIO`. Treat it like a missing file.
-        Err(Errno::NOENT | Errno::NXIO) => Ok(String::new()),
-        Err(Errno::LOOP) => Err(Error::invalid(format!(
-            "{IGNORE_FILE} is a symlink: it has to be a file"
-        ))),
-        Err(e) => Err(Error::io(IGNORE_FILE, e.into())),
-    }
-}
-
-fn read_text(file: File) -> Result<String> {
-    let mut text = Vec::new();
-    let length = file
-        .take(MAX_IGNORE_FILE_BYTES + 1)
-        .read_to_end(&mut text)
-        .map_err(|e| Error::io(IGNORE_FILE, e))?;
-    if length as u64 > MAX_IGNORE_FILE_BYTES {
-        return Err(Error::new(
-            ErrorKind::TooLarge,
-            format!("{IGNORE_FILE} is larger than 1 MiB"),
-        ));
-    }
-    String::from_utf8(text).map_err(|_| Error::invalid(format!("{IGNORE_FILE} is not valid UTF-8")))
-}
-
-fn compile(file: &str, text: &str) -> Result<Gitignore> {
-    // Editors on Windows may start the file with a byte order mark, which Git skips too.
-    let text = text.trim_start_matches('\u{feff}');
-
-    let mut builder = GitignoreBuilder::new("");
-    for (line, number) in text.lines().zip(1..) {
-        // Do not quote the line. It may be private, and errors from scheduled runs are sent to
-        // the server.
-        let added = builder.add_line(None, line);
-        added.map_err(|_| {
-            Error::invalid(format!("{file} has an invalid pattern in line {number}"))
-        })?;
-    }
-    builder
-        .build()
-        .map_err(|_| Error::invalid("too many patterns"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use larder_testkit::fuzz_text;
-
-    #[test]
-    fn folder_named_like_the_ignore_file_adds_no_patterns() {
-        let dir = tempfile::tempdir().expect("the temporary folder is created");
-        let hash = || {
-            Filter::read(dir.path(), "", &OwnFiles::new([]))
-                .expect("the patterns are valid")
-                .hash
-        };
-        let hash_without_folder = hash();
-        std::fs::create_dir(dir.path().join(IGNORE_FILE)).expect("the folder is created");
-        assert_eq!(hash(), hash_without_folder);
-    }
-
-    #[test]
-    fn latin_1_ignore_file_is_invalid_not_corrupt() {
-        let dir = tempfile::tempdir().expect("the temporary folder is created");
-        std::fs::write(dir.path().join(IGNORE_FILE), b"caf\xe9\n").expect("the file is written");
-        let error = Filter::read(dir.path(), "", &OwnFiles::new([]))
-            .map(|_| ())
-            .expect_err("the text is in Latin-1");
-        assert_eq!((error.kind(), error.hint()), (ErrorKind::Invalid, None));
-    }
-
-    #[test]
-    fn added_pattern_matches_any_name() {
-        for path in [
-            "Jörg [old]/{a}*\\ ".as_bytes(),
-            "#–\n".as_bytes(),
-            b"caf\xe9",
-        ] {
-            let filter = Filter::read(
-                Path::new("/there/is/none"),
-                &pattern_for(path),
-                &OwnFiles::new([]),
-            )
-            .expect("the pattern is valid");
-            assert!(filter.excludes(path, false), "{path:?}");
-        }
-    }
-
-    #[test]
-    fn patterns_never_panic() {
-        fuzz_text(
-            &["*.log\n!a.log\n/b/\n", "# c\n**/a[!b-d]?\\ \n"],
-            |patterns| {
-                // Compiling a long pattern takes a millisecond.
-                if patterns.len() > 50 {
-                    return;
-                }
-                let Ok(filter) =
-                    Filter::read(Path::new("/there/is/none"), patterns, &OwnFiles::new([]))
-                else {
-                    return;
-                };
-                filter.excludes_with_ancestors(b"b/a \xff.log", false);
-            },
-        );
-    }
+    LocalRoot::is_reserved(name) || is_ignore_file(name)
 }

@@ -109,6 +109,9 @@ impl SyncScanner<'_> {
             cross_folder = self.cross_folder_changes(&scan);
         }
         *self.root.cross_folder_changes.lock() = cross_folder;
+
+        let folders = scan.changes.iter().map(|(path, ..)| parent(path));
+        self.filter.ignore_files.recheck(self.root, folders)?;
         Ok(scan)
     }
 
@@ -151,7 +154,7 @@ impl SyncScanner<'_> {
         start_folders.retain(|(path, _)| self.is_known_folder(path));
 
         let folder_scans = walk_levels(start_folders, |(folder, descend): (TreePath, Descend)| {
-            let (subfolders, mut folder_scan) = self.visit(&folder, descend);
+            let (subfolders, mut folder_scan) = self.visit(&folder, descend)?;
             if !folder_scan.changes.is_empty()
                 || !folder_scan.unreadable.is_empty()
                 || !folder_scan.busy_files.is_empty()
@@ -207,18 +210,22 @@ impl SyncScanner<'_> {
     }
 
     /// Compares the entries of a folder, and returns the subfolders to visit next.
-    fn visit(&self, folder: &[u8], descend: Descend) -> (Vec<(TreePath, Descend)>, Scan) {
+    fn visit(&self, folder: &[u8], descend: Descend) -> Result<(Vec<(TreePath, Descend)>, Scan)> {
         let mut scan = Scan::default();
         let scanner = self.scanner();
         let mut listing = match scanner.list(folder) {
             Ok(listing) => listing,
             // The items that a mount hides must not count as deleted.
-            Err(e) if e.kind() == std::io::ErrorKind::CrossesDevices => return (Vec::new(), scan),
+            Err(e) if e.kind() == std::io::ErrorKind::CrossesDevices => {
+                return Ok((Vec::new(), scan));
+            }
             Err(e) => {
                 scan.record_unreadable(folder.to_vec(), e);
-                return (Vec::new(), scan);
+                return Ok((Vec::new(), scan));
             }
         };
+        scanner.read_ignore_file(&listing)?;
+
         let recursive = descend == Descend::All || listing.is_newly_watched;
         let base = self.journal.synced(folder);
         self.compare_time(&|| folder.to_vec(), base, &listing.stat, &mut scan);
@@ -256,7 +263,7 @@ impl SyncScanner<'_> {
                 Finding::Unreadable(e) => scan.record_unreadable(path(), e),
             }
         });
-        (folders, scan)
+        Ok((folders, scan))
     }
 
     /// Maps `names`, the on-disk listing of `folder`, to server names.

@@ -5,16 +5,18 @@
 //! that it has received. A move is an upload that deletes the originals after each batch.
 //!
 //! A one-way folder sync could not do this job, because it would put a marker and a trash into a
-//! folder that may be read-only, and would obey `.larderignore`.
+//! folder that may be read-only.
 
 use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
 use super::entry::{EntryStat, xattrs};
+use super::ignore_files::is_ignore_file;
 use super::originals::{self, Original};
 use super::own_files::OwnFiles;
 use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::uplink::Uplink;
+use super::upload_filter::UploadFilter;
 use super::writer::{FOLDER_MODE, ServerWriter, confirmation_step, node_name};
 use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
 use crate::parallel::{group_by_size, parallel_map};
@@ -51,7 +53,7 @@ type RemoteNodes = HashMap<TreePath, NodeWithXattrs>;
 /// Rejects the absolute paths that a move must leave alone.
 type MoveCheck<'a> = &'a dyn Fn(&Path) -> Result<()>;
 
-/// An event of an [`Upload`]. Each file is reported once, as uploaded or as skipped.
+/// An event of an [`Upload`]. Each file is reported once, as uploaded, skipped or ignored.
 #[derive(Debug)]
 pub enum UploadEvent<'a> {
     /// A file is stored durably on the server. In a move, the original has been deleted.
@@ -66,6 +68,8 @@ pub enum UploadEvent<'a> {
     },
     /// A local item was not uploaded, or not moved. For a folder, this includes everything in it.
     Skipped(&'a Path, Error),
+    /// An ignore file excludes an item inside one of the sources.
+    Ignored(&'a Path),
 }
 
 /// The dependencies of an [`Upload`].
@@ -76,6 +80,8 @@ pub struct UploadDeps<'a> {
     pub ids: &'a SharedIds,
     /// The local items that are skipped.
     pub own_files: &'a OwnFiles,
+    /// Whether to leave out what `.larderignore` files exclude. Those files stay in any case.
+    pub obeys_ignore_files: bool,
     /// Lists the files, and says which of them are paused or canceled.
     pub transfers: &'a LocalTransfers,
     /// The source of time.
@@ -175,6 +181,7 @@ impl<'a> Upload<'a> {
         let mut root = LocalRoot::open(Path::new("/"), unused_trash_name, Arc::default())?;
         root.may_cross_mounts = true;
         let is_move = check.is_some();
+        let mut filter = UploadFilter::new(&root, deps.obeys_ignore_files);
         // This is a stack, so the sources are pushed in reverse.
         let mut found = Vec::new();
         for shown in sources.iter().rev() {
@@ -207,8 +214,12 @@ impl<'a> Upload<'a> {
                 Some(check) => check(Path::new(OsStr::from_bytes(&absolute))),
                 None => Ok(()),
             };
-            let inspected =
-                checked.and_then(|()| inspect(&root, &absolute, pending.get(&path), is_move));
+            let inspected = checked.and_then(|()| {
+                if parent_mount.is_none() {
+                    filter.check_source(&absolute)?;
+                }
+                inspect(&root, &absolute, pending.get(&path), is_move)
+            });
             let (stat, names) = match inspected {
                 Ok(inspected) => inspected,
                 Err(error) => {
@@ -225,14 +236,23 @@ impl<'a> Upload<'a> {
                 (deps.on_event)(UploadEvent::Skipped(&shown, error));
                 continue;
             }
+            if let Err(error) = filter.enter(&absolute, &names) {
+                (deps.on_event)(UploadEvent::Skipped(&shown, error));
+                continue;
+            }
 
-            for name in names {
-                found.push(Candidate {
-                    path: join(&path, &name),
-                    shown: shown.join(OsStr::from_bytes(&name)),
-                    absolute: join(&absolute, &name),
+            for name in names.iter().filter(|name| !is_ignore_file(name)) {
+                let entry = Candidate {
+                    path: join(&path, name),
+                    shown: shown.join(OsStr::from_bytes(name)),
+                    absolute: join(&absolute, name),
                     parent_mount: Some(stat.mount_id),
-                });
+                };
+                if filter.excludes(&entry.absolute) {
+                    (deps.on_event)(UploadEvent::Ignored(&entry.shown));
+                } else {
+                    found.push(entry);
+                }
             }
 
             let mut transfer = None;

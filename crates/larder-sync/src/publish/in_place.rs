@@ -34,6 +34,7 @@ const SCAN_INTERVALS: ScanIntervals = ScanIntervals {
 impl Publication {
     /// Starts showing `dir`, without `own_files`, as the whole of a server's `drive`. `attach`
     /// receives the source from which the drive must fetch its chunks. Does not access the folder.
+    /// [`PublishSettings`] describes `with_owner_only` and `ignore_memory`.
     ///
     /// # Errors
     /// Errors from spawning a thread.
@@ -42,11 +43,15 @@ impl Publication {
         actor: Actor,
         dir: PathBuf,
         own_files: OwnFiles,
+        with_owner_only: bool,
+        ignore_memory: PathBuf,
         attach: impl FnOnce(Arc<dyn ChunkSource>),
     ) -> Result<Self> {
         let settings = PublishSettings {
             dir,
             own_files,
+            with_owner_only,
+            ignore_memory,
             folder: DrivePath::default(),
             keep: KeepHosted::Never,
             // Unused, because a server does not log in.

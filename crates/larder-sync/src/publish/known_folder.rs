@@ -43,12 +43,14 @@ impl PublishState {
 
     /// Checks that the local folder has not lost its ignore file. For example, a restore with
     /// `cp -a backup/*` brings back the private files, but not the hidden file that excludes them.
+    /// That is harmless if the file's patterns are remembered, which they are not after an upgrade
+    /// or on a restored server.
     ///
     /// # Errors
     /// `Conflict` if the file is gone, or any error from the index.
-    pub(super) fn check_ignore_file(&self, is_present: bool) -> Result<()> {
+    pub(super) fn check_ignore_file(&self, is_present: bool, is_remembered: bool) -> Result<()> {
         match (had_ignore_file(self.deps.drive.catalog())?, is_present) {
-            (true, false) => Err(Error::conflict(
+            (true, false) if !is_remembered => Err(Error::conflict(
                 ".larderignore is missing: put it back, or create an empty one to include all files",
             )),
             (false, true) => self.commit(vec![mark_ignore_file()]),

@@ -77,6 +77,8 @@ pub struct Device {
     pub faults: Faults,
     /// The device's clock.
     pub clock: Clock,
+    /// The data directory, which is created when a test needs it.
+    pub data_dir: std::sync::LazyLock<tempfile::TempDir>,
 }
 
 impl Device {
@@ -117,6 +119,9 @@ impl Device {
             deps,
             faults,
             clock,
+            data_dir: std::sync::LazyLock::new(|| {
+                tempfile::tempdir().expect("the folder is created")
+            }),
         }
     }
 

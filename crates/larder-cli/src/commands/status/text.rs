@@ -285,9 +285,13 @@ fn format_publication(published: &PublishStatus, is_sent: bool) -> String {
         }
         None => format!("scanning files, {} so far", size(published.read_bytes)),
     };
-    match published.skipped_count {
+    let state = match published.skipped_count {
         0 => state,
         skipped => format!("{state}; {} skipped, see the log", count(skipped, "file")),
+    };
+    match &published.warning {
+        Some(warning) => format!("{state}; {warning}"),
+        None => state,
     }
 }
 

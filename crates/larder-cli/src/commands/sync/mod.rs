@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 /// Sync a local folder with a project folder in both directions
 ///
 /// Each side receives the changes that the other side made since the last run. To exclude files,
-/// list them in a `.larderignore` file in the folder, which has the same format as .gitignore.
+/// list them in a `.larderignore` file in any folder, which has the same format as .gitignore.
 #[derive(Args, Debug)]
 pub struct SyncArgs {
     /// Local folder to sync

@@ -112,12 +112,10 @@ fn symlinked_ignore_file_is_not_followed() {
 #[test]
 fn pattern_error_gives_the_line_number_but_not_the_text() {
     let (_, [one, _]) = devices([]);
-    one.write(IGNORE_FILE, "*.log\npassword ab{cd-hunter2\n");
+    one.write(IGNORE_FILE, "*.log\npassword ab{cd,hunter2}\n");
     let error = one.try_sync().expect_err("a pattern is wrong");
-    assert_eq!(
-        error.to_string(),
-        ".larderignore has an invalid pattern in line 2"
-    );
+    let start = format!("line 2 of {} has", one.path(IGNORE_FILE).display());
+    assert!(error.to_string().starts_with(&start), "{error}");
     assert!(!format!("{error:?}").contains("hunter2"));
 }
 

@@ -99,7 +99,7 @@ fn changing_ignore_patterns_deletes_nothing() {
     }
     assert_eq!(other.read("a.log"), "a.log");
     // A file that is no longer excluded is downloaded again.
-    one.remove(".larderignore");
+    one.write(".larderignore", "");
     one.sync();
     assert_eq!(one.read("a.log"), "a.log");
 }

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 struct Outcome {
     versions: Vec<Option<u64>>,
     skipped: Vec<String>,
+    ignored_count: usize,
     /// The errors of the runs before the last one.
     errors: Vec<ErrorKind>,
     sent_bytes: u64,
@@ -37,6 +38,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
     let outcome = Mutex::new(Outcome::default());
     let on_event = &|event: UploadEvent<'_>| match event {
         UploadEvent::Uploaded { version, .. } => outcome.lock().versions.push(version),
+        UploadEvent::Ignored(_) => outcome.lock().ignored_count += 1,
         UploadEvent::Skipped(path, _) => {
             let path = path
                 .strip_prefix(device.local.path())
@@ -52,6 +54,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
         clock: device.clock.clone(),
         random: counter,
         own_files: &larder_sync::folder::OwnFiles::new([]),
+        obeys_ignore_files: true,
         on_event,
     };
     let sources: Vec<_> = sources.iter().map(|source| device.path(source)).collect();
@@ -413,4 +416,37 @@ fn paused_file_is_uploaded_after_the_others() {
 
     let outcome = upload(&device, &["a", "b"]);
     assert_eq!((outcome.versions.len(), outcome.skipped.len()), (2, 0));
+}
+
+#[test]
+fn ignored_items_are_neither_copied_nor_moved() {
+    for is_move in [false, true] {
+        let device = Device::new(&server());
+        device.write(".larderignore", "*.key\ntaxes/\n");
+        device.write("app/in/.larderignore", "/.env\n");
+        device.write("broken/.larderignore", "./secret\n");
+        let private = [
+            "a.key",
+            "taxes/2026",
+            "app/b.key",
+            "app/in/.env",
+            "broken/secret",
+        ];
+        for path in private.iter().chain(&["app/in/main.c"]) {
+            device.write(path, path);
+        }
+
+        let sources = [".larderignore", "a.key", "app", "broken", "taxes/2026"];
+        let mut outcome = transfer(&device, &sources, is_move);
+        // A move also says that it has not emptied this folder.
+        assert_eq!(outcome.skipped.contains(&"app".to_owned()), is_move);
+        outcome.skipped.retain(|path| path != "app");
+        assert_eq!(
+            outcome.skipped,
+            [".larderignore", "a.key", "broken", "taxes/2026"]
+        );
+        assert_eq!(outcome.ignored_count, 2);
+        assert_eq!(super::ignore_files::on_server(&device), ["app/in/main.c"]);
+        assert_eq!(private.map(|path| device.read(path)), private);
+    }
 }

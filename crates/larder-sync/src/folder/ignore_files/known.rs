@@ -1,0 +1,236 @@
+//! The ignore files that have been found, and which of them decides about a path. Does no I/O.
+
+use super::memory::Memory;
+use super::patterns::Patterns;
+use crate::folder::entry::is_known_id;
+use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
+use larder_policy::folder_sync::path::{ancestors, join};
+use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// Maximum number of ignore files for one top folder.
+const MAX_FILES: usize = 10_000;
+/// Maximum total size of those files.
+const MAX_TOTAL_BYTES: usize = 16 << 20;
+/// Beyond this many, the patterns of deleted folders are forgotten.
+const MAX_DELETED_FOLDERS: usize = 1000;
+
+#[derive(Default)]
+pub(super) struct KnownFiles {
+    pub(super) by_folder: BTreeMap<TreePath, KnownFile>,
+    /// The folders above the top folder, nearest first, each with the path from there to the top.
+    pub(super) above: Vec<(TreePath, TreePath)>,
+    /// The folders that have left their paths, by id. Each has its former path and its patterns.
+    pub(super) departed: HashMap<ItemId, (TreePath, Arc<Content>)>,
+    /// See [`IgnoreFiles::adopt_published`](super::IgnoreFiles::adopt_published).
+    pub(super) adopted_at: Option<Timestamp>,
+    /// What the memory file contains, if it exists.
+    pub(super) saved: Option<Memory>,
+}
+
+#[derive(Clone)]
+pub(super) struct KnownFile {
+    /// The last valid content.
+    pub(super) content: Arc<Content>,
+    pub(super) folder_id: ItemId,
+    pub(super) presence: Presence,
+}
+
+pub(super) struct Content {
+    pub(super) text: String,
+    hash: u64,
+    patterns: Patterns,
+}
+
+/// What the last attempt to read an ignore file has found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Present(ChangeToken),
+    Missing,
+    /// The file cannot work, so nothing below its folder may be scanned.
+    Broken,
+    /// The patterns do not apply until the folder is back.
+    FolderGone,
+    /// The folder cannot be opened, or has not been tried yet.
+    Unknown,
+}
+
+impl Content {
+    pub(super) fn new(text: String, patterns: Patterns) -> Arc<Self> {
+        Arc::new(Self {
+            hash: ChunkId::from_body(text.as_bytes()).prefix(),
+            text,
+            patterns,
+        })
+    }
+}
+
+impl KnownFiles {
+    /// Returns whether the nearest matching pattern excludes `path`, or `None` if no pattern
+    /// matches. Consults only the files that `counts` accepts, given their folders.
+    pub(super) fn decide(
+        &self,
+        path: &[u8],
+        is_folder: bool,
+        counts: impl Fn(&[u8], &KnownFile) -> bool,
+    ) -> Option<bool> {
+        if self.by_folder.is_empty() {
+            return None;
+        }
+        let patterns_in = |folder: &[u8]| {
+            let file = self.by_folder.get(folder)?;
+            let applies = file.presence != Presence::FolderGone && counts(folder, file);
+            applies.then_some(&file.content.patterns)
+        };
+
+        for folder in ancestors(path).chain([&b""[..]]) {
+            if let Some(patterns) = patterns_in(folder)
+                && let Some(is_excluded) = patterns.excludes(relative(path, folder), is_folder)
+            {
+                return Some(is_excluded);
+            }
+        }
+        for (folder, top) in &self.above {
+            if let Some(patterns) = patterns_in(folder)
+                && let Some(is_excluded) = patterns.excludes(&join(top, path), is_folder)
+                && !is_overruled(patterns, top)
+            {
+                return Some(is_excluded);
+            }
+        }
+        None
+    }
+
+    /// Returns true if the subfolder `folder` is excluded, or is in an excluded folder.
+    pub(super) fn excludes_folder(&self, folder: &[u8]) -> bool {
+        let mut on_path = ancestors(folder).chain([folder]);
+        is_subfolder(folder)
+            && on_path.any(|path| self.decide(path, true, |_, _| true) == Some(true))
+    }
+
+    /// Returns true if `file` is not the top folder's, and is older than `adopted_at`.
+    pub(super) fn is_overlooked(&self, folder: &[u8], file: &KnownFile) -> bool {
+        let Some(adopted_at) = self.adopted_at else {
+            return false;
+        };
+        match file.presence {
+            _ if folder.is_empty() => false,
+            Presence::Present(token) => token.ctime < adopted_at,
+            _ => true,
+        }
+    }
+
+    /// Returns a hash of all that the file in `folder` contributes, or 0 if it contributes nothing.
+    pub(super) fn fingerprint(&self, folder: &[u8]) -> u64 {
+        match self.by_folder.get(folder) {
+            Some(file) if file.presence != Presence::FolderGone => {
+                let is_broken = file.presence == Presence::Broken;
+                let flags = [is_broken, self.is_overlooked(folder, file)].map(u8::from);
+                let hashed = [&file.content.hash.to_be_bytes()[..], &flags, folder].concat();
+                ChunkId::from_body(&hashed).prefix()
+            }
+            _ => 0,
+        }
+    }
+
+    /// Records what has become of a known file. `folder_id` is the folder that is at its path now.
+    pub(super) fn update(&mut self, folder: &[u8], presence: Presence, folder_id: Option<ItemId>) {
+        let Some(file) = self.by_folder.get_mut(folder) else {
+            return;
+        };
+        let is_replaced = folder_id.is_some_and(|id| id != file.folder_id);
+        if (is_replaced || presence == Presence::FolderGone) && is_known_id(file.folder_id) {
+            let departed = (folder.to_vec(), file.content.clone());
+            self.departed.insert(file.folder_id, departed);
+        }
+        file.folder_id = folder_id.unwrap_or(file.folder_id);
+        file.presence = presence;
+
+        let is_absent = matches!(presence, Presence::Missing | Presence::FolderGone);
+        if is_absent && file.content.patterns.is_empty() {
+            self.by_folder.remove(folder);
+        }
+    }
+
+    pub(super) fn mark_broken(&mut self, folder: &[u8]) {
+        let file = self.by_folder.entry(folder.to_vec());
+        let file = file.or_insert_with(|| KnownFile {
+            content: Content::new(String::new(), Patterns::empty()),
+            folder_id: ItemId::default(),
+            presence: Presence::Broken,
+        });
+        file.presence = Presence::Broken;
+    }
+
+    /// If the folder with the id `folder_id` has moved to `folder`, moves its patterns along.
+    pub(super) fn follow_move(&mut self, folder: &[u8], folder_id: ItemId) {
+        let Some((from, content)) = self.departed.remove(&folder_id) else {
+            return;
+        };
+        let is_left_behind = self.by_folder.get(&from).is_some_and(|file| {
+            Arc::ptr_eq(&file.content, &content) && !matches!(file.presence, Presence::Present(_))
+        });
+        if is_left_behind {
+            self.by_folder.remove(&from);
+        }
+
+        let file = KnownFile {
+            content,
+            folder_id,
+            presence: Presence::Unknown,
+        };
+        self.by_folder.insert(folder.to_vec(), file);
+    }
+
+    /// Forgets the patterns of deleted folders, once there are too many.
+    pub(super) fn forget_deleted_folders(&mut self) {
+        let is_gone = |file: &KnownFile| file.presence == Presence::FolderGone;
+        let gone_count = self.by_folder.values().filter(|file| is_gone(file)).count();
+        if gone_count.max(self.departed.len()) > MAX_DELETED_FOLDERS {
+            self.by_folder.retain(|_, file| !is_gone(file));
+            self.departed.clear();
+        }
+    }
+
+    /// Checks that `text` may become the content of the file in `folder`.
+    pub(super) fn check_room(&self, folder: &[u8], text: &str) -> Result<()> {
+        let others = self.by_folder.iter().filter(|(other, _)| *other != folder);
+        let other_bytes: usize = others.map(|(_, file)| file.content.text.len()).sum();
+        if self.by_folder.len() <= MAX_FILES && other_bytes + text.len() <= MAX_TOTAL_BYTES {
+            return Ok(());
+        }
+        let message = format!(
+            "there are more than {MAX_FILES} ignore files, or they have more than {} MiB",
+            MAX_TOTAL_BYTES >> 20
+        );
+        Err(Error::new(ErrorKind::TooLarge, message))
+    }
+}
+
+/// Returns true if the `patterns` of a folder above exclude the top folder, which they call `top`,
+/// and any name in it, as `*` does. By choosing that folder, the user has overruled them.
+fn is_overruled(patterns: &Patterns, top: &[u8]) -> bool {
+    let mut on_path = ancestors(top).chain([top]);
+    patterns.excludes(&join(top, b"\x01"), false) == Some(true)
+        && on_path.any(|folder| patterns.excludes(folder, true) == Some(true))
+}
+
+/// Returns true for a folder above the top folder.
+pub(super) fn is_above(folder: &[u8]) -> bool {
+    folder.starts_with(b"/")
+}
+
+/// Returns true for a folder below the top folder.
+pub(super) fn is_subfolder(folder: &[u8]) -> bool {
+    !folder.is_empty() && !is_above(folder)
+}
+
+/// Returns `path` relative to its ancestor `folder`.
+pub(in crate::folder) fn relative<'a>(path: &'a [u8], folder: &[u8]) -> &'a [u8] {
+    if folder.is_empty() {
+        path
+    } else {
+        &path[folder.len() + 1..]
+    }
+}

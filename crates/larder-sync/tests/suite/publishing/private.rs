@@ -1,0 +1,229 @@
+//! Tests that publishing obeys ignore files at any depth, and the permissions of new items.
+
+use super::{Device, publish_status, settings, start, start_with};
+use larder_core::NodeId;
+use larder_drive::Clock;
+use larder_sync::{ChangedFolders, PublishStatus};
+use larder_testkit::Server;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tempfile::TempDir;
+
+/// A device with a published folder.
+struct Host {
+    device: Device,
+    /// The parent of the published folder.
+    outer: TempDir,
+}
+
+impl Host {
+    fn with(files: &[&str]) -> Self {
+        let host = Self {
+            device: Device::new(&Server::new(), &Arc::default()),
+            outer: tempfile::tempdir().expect("the temporary folder is created"),
+        };
+        for path in files {
+            host.write(path, path);
+        }
+        host
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.outer.path().join("footage")
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.dir().join(path);
+        fs::create_dir_all(path.parent().expect("there is a parent")).expect("it is created");
+        fs::write(path, text).expect("the file is written");
+    }
+
+    fn set_mode(&self, path: &str, mode: u32) {
+        let mode = fs::Permissions::from_mode(mode);
+        fs::set_permissions(self.dir().join(path), mode).expect("the mode is set");
+    }
+
+    /// Starts publishing anew, and scans once.
+    fn publish(&self) -> PublishStatus {
+        let status = publish_status(&self.device, &self.dir(), None);
+        assert_eq!(status.last_error, None);
+        status
+    }
+
+    /// Returns the sorted paths in the project.
+    fn listed(&self) -> Vec<String> {
+        let catalog = self.device.deps.drive.catalog();
+        let mut paths = Vec::new();
+        let mut folders = vec![(String::new(), NodeId::ROOT)];
+        while let Some((prefix, folder)) = folders.pop() {
+            for entry in catalog
+                .list(folder, None, 99)
+                .expect("the folder is listed")
+            {
+                let path = format!("{prefix}{}", entry.name);
+                let node = catalog
+                    .lookup(folder, &entry.name)
+                    .expect("the item exists");
+                if node.is_folder() {
+                    folders.push((format!("{path}/"), node.id));
+                }
+                paths.push(path);
+            }
+        }
+        paths.sort();
+        paths
+    }
+}
+
+#[test]
+fn every_ignore_file_on_the_path_applies_even_after_it_is_gone() {
+    let host = Host::with(&["a.key", "diary", "in/diary", "in/film"]);
+    host.write("../.larderignore", "*.key");
+    host.write("in/.larderignore", "diary");
+    assert_eq!(host.publish().warning, None);
+    assert_eq!(host.listed(), ["diary", "in", "in/film"]);
+
+    for file in ["../.larderignore", "in/.larderignore"] {
+        fs::remove_file(host.dir().join(file)).expect("the file is removed");
+    }
+    assert!(host.publish().warning.is_some());
+    assert_eq!(host.listed(), ["diary", "in", "in/film"]);
+
+    host.write("../.larderignore", "");
+    host.write("in/.larderignore", "film");
+    assert_eq!(host.publish().warning, None);
+    assert_eq!(host.listed(), ["a.key", "diary", "in", "in/diary"]);
+}
+
+#[test]
+fn nothing_is_published_below_a_file_that_cannot_work() {
+    let host = Host::with(&["in/deep/film"]);
+    let (publication, scanner) = start(&host.device, &host.dir(), None);
+    scanner
+        .scan(&ChangedFolders::All)
+        .expect("the folder is scanned");
+
+    host.write("in/.LarderIgnore", "diary");
+    for path in ["in/deep/diary", "other"] {
+        host.write(path, path);
+    }
+    let deep = ChangedFolders::Some([host.dir().join("in/deep")].into());
+    for changed in [&ChangedFolders::All, &deep, &deep] {
+        scanner
+            .scan(changed)
+            .expect("the other folders are scanned");
+        assert_eq!(host.listed(), ["in", "in/deep", "in/deep/film", "other"]);
+    }
+    let reason = publication.status().skip_reason;
+    assert!(reason.is_some_and(|reason| reason.contains("rename it")));
+}
+
+#[test]
+fn upgrade_withdraws_nothing_until_the_ignore_file_is_saved_again() {
+    let host = Host::with(&["in/diary", "in/taxes/2025"]);
+    let published = ["in", "in/diary", "in/taxes", "in/taxes/2025"];
+    host.publish();
+
+    // An earlier release has overlooked this file, and remembers no patterns.
+    let memory = settings(&host.device, &host.dir(), None).ignore_memory;
+    fs::remove_file(memory).expect("the file is removed");
+    let save = || host.write("in/.larderignore", "diary*\ntaxes");
+    save();
+    let upgraded_at = Clock::system().now();
+    host.device
+        .clock
+        .advance(upgraded_at.0 - host.device.clock.now().0);
+
+    host.write("in/diary 2", "new");
+    host.write("in/taxes/2026", "new");
+    for _ in 0..2 {
+        let warning = host.publish().warning.expect("the user has to decide");
+        assert!(warning.contains("is still listed"), "{warning}");
+        assert_eq!(host.listed(), published);
+    }
+
+    // File times come from a clock that can lag by a few milliseconds.
+    let is_saved_later = || {
+        let file = fs::metadata(host.dir().join("in/.larderignore"));
+        let modified = file
+            .and_then(|file| file.modified())
+            .expect("the file exists");
+        let since_epoch = modified.duration_since(std::time::UNIX_EPOCH);
+        since_epoch.is_ok_and(|time| time.as_nanos() > upgraded_at.0 as u128)
+    };
+    while !is_saved_later() {
+        save();
+    }
+    assert_eq!(host.publish().warning, None);
+    assert_eq!(host.listed(), ["in"]);
+}
+
+#[test]
+fn new_items_that_only_their_owner_may_read_are_skipped() {
+    let host = Host::with(&["group", "in/film", "key", "private/diary"]);
+    for (path, mode) in [
+        ("", 0o700),
+        ("group", 0o640),
+        ("key", 0o600),
+        ("private", 0o711),
+    ] {
+        host.set_mode(path, mode);
+    }
+    let status = host.publish();
+    assert_eq!(status.skipped_count, 2);
+    assert!(
+        status
+            .warning
+            .is_some_and(|warning| warning.contains("--include-owner-only"))
+    );
+    assert_eq!(host.listed(), ["group", "in", "in/film"]);
+
+    // Published items stay, also through a rename, but a private folder gets no new ones.
+    host.set_mode("group", 0o600);
+    host.set_mode("in", 0o700);
+    fs::rename(host.dir().join("group"), host.dir().join("mine")).expect("the file is renamed");
+    host.write("in/new", "new");
+    assert_eq!(host.publish().skipped_count, 3);
+    assert_eq!(host.listed(), ["in", "in/film", "mine"]);
+
+    let mut settings = settings(&host.device, &host.dir(), None);
+    settings.with_owner_only = true;
+    let (publication, scanner) = start_with(&host.device, settings);
+    scanner
+        .scan(&ChangedFolders::All)
+        .expect("the folder is scanned");
+    assert_eq!(publication.status().warning, None);
+    let all = [
+        "in",
+        "in/film",
+        "in/new",
+        "key",
+        "mine",
+        "private",
+        "private/diary",
+    ];
+    assert_eq!(host.listed(), all);
+}
+
+#[test]
+fn items_are_published_once_their_folder_is_no_longer_private() {
+    let host = Host::with(&["in/film"]);
+    let (publication, scanner) = start(&host.device, &host.dir(), None);
+    scanner
+        .scan(&ChangedFolders::All)
+        .expect("the folder is scanned");
+    host.set_mode("in", 0o700);
+    host.write("in/new", "new");
+    scanner
+        .scan(&ChangedFolders::All)
+        .expect("the folder is scanned");
+    assert_eq!(host.listed(), ["in", "in/film"]);
+
+    host.set_mode("in", 0o755);
+    let top = ChangedFolders::Some([host.dir()].into());
+    scanner.scan(&top).expect("the folder is scanned");
+    assert_eq!(host.listed(), ["in", "in/film", "in/new"]);
+    assert_eq!(publication.status().warning, None);
+}
