@@ -276,7 +276,10 @@ impl Replacement<'_> {
                 self.steps.push(rename_to(to.clone()));
             }
             // Keep the server's identical file, just as when a create of that name is rejected.
-            _ if equivalent::is_rename_onto_identical(self.store, step, remote)? => {
+            // A shared file stays, because its link would pass to the next file with its old name.
+            _ if equivalent::is_rename_onto_identical(self.store, step, remote)?
+                && self.origin.linked(&[node])?.is_empty() =>
+            {
                 let expected_content = remote.node(node).and_then(Node::manifest_root).cloned();
                 let at = from.clone();
                 self.steps.push(OutboxStep::Unlink {

@@ -164,6 +164,23 @@ fn copy_is_kept_if_the_identical_file_changes() {
 }
 
 #[test]
+fn renamed_file_with_a_link_is_not_merged() -> Result<()> {
+    let server = Server::new();
+    let [one, two] = [(); 2].map(|()| Device::new(&server));
+    let shared = two.create_node(ROOT, "shared", Some(1))?;
+    two.settle();
+    server.linked.lock().push(shared);
+
+    two.rename((ROOT, "shared"), (ROOT, "new"))?;
+    one.create_node(ROOT, "new", Some(1))?;
+    one.settle();
+    two.settle();
+    let name_now = server.catalog.node(shared)?.name;
+    assert_eq!(name_now, Some(name("new (conflict)")));
+    Ok(())
+}
+
+#[test]
 fn renamed_old_file_is_not_merged() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
