@@ -46,6 +46,7 @@ pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
 pub use filter::{ChangeFilter, DeletionMatch};
 pub use ignored::IGNORED_XATTR;
+pub(crate) use moves::moved_versions_id;
 pub use past::{Moment, PastPage};
 pub use problems::{Problem, Problems};
 pub use restore::Restored;

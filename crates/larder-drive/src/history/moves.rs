@@ -2,10 +2,10 @@
 
 use super::saves::{MAX_SAVES, Saves};
 use crate::{Actor, History};
-use larder_core::{Error, ErrorCode, NodeId, Result, Timestamp};
+use larder_core::{ChunkId, Error, ErrorCode, NodeId, OpId, Result, Timestamp};
 use larder_store::catalog::moves::{self, Forwarding, MoveRole, Provenance};
 use larder_store::catalog::record_keys::settings;
-use larder_store::catalog::{PastChange, PastChangeKind, RawTable};
+use larder_store::catalog::{PastChange, PastChangeKind, RawTable, versions};
 use std::collections::HashSet;
 
 impl History<'_> {
@@ -75,7 +75,9 @@ impl History<'_> {
         };
         let commits = changes.chunk_by(|one, next| one.at == next.at);
         let count: usize = commits.take_while(is_addition).map(<[_]>::len).sum();
-        if count == 0 {
+        let is_replacement = |change: &&PastChange| change.kind == PastChangeKind::Replaced;
+        let replacements = changes[count..].iter().take_while(is_replacement);
+        if count == 0 && replacements.clone().next().is_none() {
             return Ok(None);
         }
         let Some(Provenance { role, .. }) = Provenance::read(self.catalog(), changes[0].node)?
@@ -90,7 +92,27 @@ impl History<'_> {
             MoveRole::Inside => is_created,
             MoveRole::Returned => !is_created,
         };
-        Ok(is_arrival.then_some((count, role)))
+        if count > 0 && !is_arrival {
+            return Ok(None);
+        }
+
+        // The versions that a file has brought along are a part of its arrival.
+        let until = self.moved_versions_end(changes[0].node)?;
+        let moved = replacements.take_while(|change| Some(change.at) <= until);
+        let count = count + moved.count();
+        Ok((count > 0).then_some((count, role)))
+    }
+
+    /// Returns when the last of the versions ended that `file` has brought from another project.
+    fn moved_versions_end(&self, file: NodeId) -> Result<Option<Timestamp>> {
+        let catalog = self.catalog();
+        for old in versions(catalog, file) {
+            let old = old?;
+            if catalog.is_applied(moved_versions_id(file, old.node.version))? {
+                return Ok(Some(old.ended_at));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the time of the earliest change that an undo may take back.
@@ -107,4 +129,11 @@ impl History<'_> {
         let after_split = Timestamp(i64::from_be_bytes(bytes).saturating_add(1));
         Ok(after_split.max(self.start()))
     }
+}
+
+/// Returns the key that records that the versions of `file` up to `version` came with a move.
+pub(crate) fn moved_versions_id(file: NodeId, version: u64) -> OpId {
+    let hash = ChunkId::from_body(format!("moved versions {file} {version}").as_bytes());
+    let (key, _) = hash.0.split_first_chunk().expect("a hash has 32 bytes");
+    OpId(u128::from_be_bytes(*key))
 }

@@ -7,9 +7,9 @@
 use super::MoveEnd;
 use crate::drive::cross_project::SharedChunks;
 use crate::drive::tree::is_concurrent_change;
-use crate::history::FileHistory;
+use crate::history::{FileHistory, moved_versions_id};
 use crate::{Actor, Drive, SnapshotPin, is_in_tree, is_purged, retry_on_conflict};
-use larder_core::{ChunkId, ManifestRoot, Name, Node, NodeId, OpId, Result, existing, stop};
+use larder_core::{ManifestRoot, Name, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::moves::{MoveRole, Provenance};
 use larder_store::catalog::{Deleted, PAGE_SIZE, entries, paginate, versions};
 use larder_store::{Catalog, Durability, Expect, Op};
@@ -293,6 +293,15 @@ impl<'a> Attempt<'a> {
                 || keeps_long_enough((self.plan.from.drive, self.plan.to.drive), &history))
         {
             self.add_versions(&copy, &history.contents)?;
+            if self.plan.files == MovedFiles::OwnCopied {
+                // An undo in the destination must not delete what is now the only copy.
+                let provenance = Provenance {
+                    project: self.plan.from.project,
+                    node: source.id,
+                    role: MoveRole::Inside,
+                };
+                self.arrival.ops.push(provenance.record_op(copy.id));
+            }
             self.batch_files += 1;
             self.withdraw(&history.nodes)?;
             return Ok(true);
@@ -340,7 +349,7 @@ impl<'a> Attempt<'a> {
         }
 
         let last_version = copy.version + states.len() as u64 - 1;
-        let marker = Op::MarkApplied(arrival_id(copy.id, last_version));
+        let marker = Op::MarkApplied(moved_versions_id(copy.id, last_version));
         self.arrival.ops.push(marker);
         self.arrival
             .expect
@@ -499,19 +508,4 @@ pub(super) fn retained(catalog: &dyn Catalog, id: NodeId) -> Result<Option<Node>
         Some(node) if !is_purged(catalog, &node)? => Ok(Some(node)),
         _ => Ok(None),
     }
-}
-
-/// Returns true if a file has no versions but those that it has brought along.
-pub(super) fn has_only_moved_versions(catalog: &dyn Catalog, file: NodeId) -> Result<bool> {
-    match versions(catalog, file).last().transpose()? {
-        Some(last) => catalog.is_applied(arrival_id(file, last.node.version)),
-        None => Ok(true),
-    }
-}
-
-/// Returns the key that records that the versions of `file` up to `version` came with a move.
-fn arrival_id(file: NodeId, version: u64) -> OpId {
-    let hash = ChunkId::from_body(format!("moved versions {file} {version}").as_bytes());
-    let (key, _) = hash.0.split_first_chunk().expect("a hash has 32 bytes");
-    OpId(u128::from_be_bytes(*key))
 }

@@ -2,10 +2,11 @@
 //! *return* moves them back like any other files, and lets the new nodes stand in for the originals.
 
 use super::MoveEnd;
-use super::history_move::{has_only_moved_versions, retained};
+use super::history_move::retained;
+use crate::history::moved_versions_id;
 use larder_core::{NodeId, Result, stop};
 use larder_store::catalog::moves::{MoveRole, Provenance};
-use larder_store::catalog::{PAGE_SIZE, entries};
+use larder_store::catalog::{PAGE_SIZE, entries, versions};
 use larder_store::{Catalog, Commit, Durability};
 use std::collections::HashMap;
 
@@ -75,6 +76,14 @@ pub fn adopt_returned(
         catalog.commit(commit)?;
     }
     Ok(by_original)
+}
+
+/// Returns true if a file has no versions but those that it has brought along.
+fn has_only_moved_versions(catalog: &dyn Catalog, file: NodeId) -> Result<bool> {
+    match versions(catalog, file).last().transpose()? {
+        Some(last) => catalog.is_applied(moved_versions_id(file, last.node.version)),
+        None => Ok(true),
+    }
 }
 
 /// Calls `visit` for `top` and for everything below it.

@@ -6,6 +6,7 @@
 
 use super::carry::add_star;
 use super::{HistoryPlan, MovePlan, Moves, PendingMove};
+use crate::records::{Original, SharedCopy};
 use larder_core::{NodeId, ProjectNumber, Result, existing};
 use larder_drive::{
     Actor, Drive, Frontend, HistoryCounts, HistoryMove, MoveEnd, MoveTarget, Moved, MovedFiles,
@@ -14,6 +15,7 @@ use larder_drive::{
 use larder_rest_proto::MovedHistory;
 use larder_store::kv_catalog::documents;
 use larder_store::{Commit, Durability};
+use std::collections::HashMap;
 
 impl Moves {
     /// Decides what happens to the history in a move that is about to be committed.
@@ -127,12 +129,26 @@ impl Moves {
         let returned = adopt_returned(pending.ends(&from, &to), pending.arrived)?;
         let catalog = to.catalog();
 
+        // Links and shared photos refer to documents.
+        let mut shared = HashMap::new();
         for link in self.shares.active_in(pending.to)? {
-            if !link.is_parcel()
-                && let Some(id) = returned.get(&link.current_node(catalog)?)
+            if !link.is_parcel() {
+                shared.insert(link.node, link.current_node(catalog)?);
+            }
+        }
+        let range = SharedCopy::project_range(pending.to);
+        let index = Some(SharedCopy::BY_ORIGINAL);
+        for copy in self.records.all::<SharedCopy>(index, &range)? {
+            if let Some(Original { document, .. }) = copy.record.original {
+                shared.insert(document, documents::current_node(catalog, document)?);
+            }
+        }
+
+        for (document, original) in shared {
+            if let Some(id) = returned.get(&original)
                 && let Some(node) = existing(catalog.node(*id))?
             {
-                let ops = documents::redirect_ops(link.node, &node);
+                let ops = documents::redirect_ops(document, &node);
                 catalog.commit(Commit::new(to.now(), ops, Durability::Process))?;
             }
         }

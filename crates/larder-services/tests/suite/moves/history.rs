@@ -3,7 +3,7 @@
 use super::{Family, WORK, actor, as_mover, name};
 use crate::support::{error_kind, set_role};
 use larder_core::{DAY_NS, DrivePath, ErrorKind, Location, NodeId, Result, Role, SECOND_NS};
-use larder_drive::{Destination, MoveRequest, RestorePoint, WriteTarget};
+use larder_drive::{ChangeFilter, Destination, MoveRequest, RestorePoint, WriteTarget};
 use larder_rest_proto::MovedHistory;
 use larder_services::{Caller, CompletedMove, HOME, ProjectSplit};
 use larder_store::catalog::{Attrs, Replace, Unlink};
@@ -406,6 +406,29 @@ fn an_undo_brings_back_versions_links_stars_and_what_was_replaced() -> Result<()
     // Bringing Vic's file back has not made it Ann's.
     let again = family.move_path("trip", HOME, WORK)?;
     assert_eq!(again.history, MovedHistory::Partial);
+    Ok(())
+}
+
+#[test]
+fn undoing_the_changes_of_the_destination_leaves_the_moved_versions_alone() -> Result<()> {
+    for (source, file) in [("trip", "trip/diary"), ("trip/diary", "diary")] {
+        let family = Family::with_folder_in(HOME)?;
+        for len in 1..=3 {
+            family.put("ann", HOME, "trip/diary", len)?;
+        }
+        let work = family.drive(WORK)?;
+        let filter = ChangeFilter {
+            since: Some(work.now()),
+            ..ChangeFilter::default()
+        };
+        family.store.clock.advance(SECOND_NS);
+        family.move_path(source, HOME, WORK)?;
+        family.put("ann", WORK, file, 4)?;
+
+        work.history().undo(&actor("ann"), &filter)?;
+        assert_eq!(family.lengths(WORK, file)?, [1, 2, 3, 4, 3]);
+        assert!(family.node(WORK, file).is_some());
+    }
     Ok(())
 }
 
