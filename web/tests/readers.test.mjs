@@ -194,7 +194,7 @@ test("the links of a removed app password end, and their owner sees that", async
   asAnna,
   openAs,
 }) => {
-  const { token } = await asAnna("POST", "tokens", { name: "Phone", scopes: "write" });
+  const { token } = await asAnna("POST", "tokens", { name: "Phone", scopes: "admin" });
   const by = { user: "anna", password: token };
   const share = await (
     await server.send("POST", `/api/${trip}/shares`, { by, body: { path: "plan.txt" } })

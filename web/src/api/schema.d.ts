@@ -1098,7 +1098,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Looks up several files and folders by path.
+         * Looks up several files and folders by path or ID.
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_entries_lookup"];
@@ -1217,7 +1217,7 @@ export interface paths {
         };
         /**
          * Lists the invitations to a project that can still be accepted.
-         * @description Owners of the project, and admins.
+         * @description Members of the project, and admins.
          */
         get: operations["get_api_projects_project_invites"];
         put?: never;
@@ -1315,14 +1315,14 @@ export interface paths {
          */
         post: operations["post_api_projects_project_members"];
         /**
-         * Removes a member. Members need their password to leave. At least one owner must remain.
+         * Removes a member, and revokes all open invitations. Members need their password to leave. At least one owner must remain.
          * @description Owners of the project, admins, and members acting on themselves.
          */
         delete: operations["delete_api_projects_project_members"];
         options?: never;
         head?: never;
         /**
-         * Changes a member's role. At least one owner must remain.
+         * Changes a member's role. A demotion revokes the invitations with a higher role than the new one. At least one owner must remain.
          * @description Owners of the project, and admins.
          */
         patch: operations["patch_api_projects_project_members"];
@@ -1339,14 +1339,14 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a member. Members need their password to leave. At least one owner must remain.
+         * Removes a member, and revokes all open invitations. Members need their password to leave. At least one owner must remain.
          * @description Owners of the project, admins, and members acting on themselves.
          */
         delete: operations["delete_api_projects_project_members_user"];
         options?: never;
         head?: never;
         /**
-         * Changes a member's role. At least one owner must remain.
+         * Changes a member's role. A demotion revokes the invitations with a higher role than the new one. At least one owner must remain.
          * @description Owners of the project, and admins.
          */
         patch: operations["patch_api_projects_project_members_user"];
@@ -1402,7 +1402,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Tells how a move to another project would change who can read the files.
+         * Tells how a move would change who can read the files.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_move_preview"];
@@ -1464,6 +1464,26 @@ export interface paths {
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_project_events"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/projects/{project}/readers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Tells who can read a file or folder: members, open invitations and share links.
+         * @description Members of the project.
+         */
+        get: operations["get_api_projects_project_readers"];
         put?: never;
         post?: never;
         delete?: never;
@@ -3253,7 +3273,7 @@ export interface components {
         };
         /** @description The result of a path lookup. */
         EntriesFound: {
-            /** @description A file, a folder or null for each path, in the same order. */
+            /** @description A file, a folder or null for each path and then for each ID, in the same order. */
             items: (components["schemas"]["FileEntry"] | null)[];
         };
         /**
@@ -3297,6 +3317,7 @@ export interface components {
          *     - `link-expired`: The link has expired, has been used or revoked, or never existed.
          *     - `link-full`: The upload link has already received its limit of `max` files.
          *     - `link-traffic-limit`: The link has used up its budget for offloaded files.
+         *     - `uploads-would-be-readable`: The link would show what guests have added to the folder `name` through an upload-only link. Ask the user, and repeat the request with `reveal_uploads`.
          *     - `device-too-old`: The device runs a release of Larder that the server no longer supports.
          *     - `server-restored`: The server was restored from a backup that is older than the cursor.
          *     - `room-not-found`: No open room has this code.
@@ -3316,7 +3337,7 @@ export interface components {
          *     - `unsent`: Command line only: changes to the path have not reached the server yet.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "device-too-old" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "uploads-would-be-readable" | "device-too-old" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent";
         /** @description An audit log event. */
         Event: {
             /**
@@ -3375,7 +3396,7 @@ export interface components {
          * @description The type of an event.
          * @enum {string}
          */
-        EventType: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | "upload_completed" | "member_joined" | "member_left" | "role_changed";
+        EventType: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | "upload_completed" | "member_joined" | "member_left" | "role_changed" | "readers_changed";
         /** @description A change to a file or folder. */
         FileChange: {
             /** @description The entire content in base64, for `add` and `update`. */
@@ -3557,6 +3578,7 @@ export interface components {
             deleted_id?: string | null;
             /** @description True if `undo_move` has left behind what was changed, added or deleted after the move. */
             has_left_changes?: boolean;
+            history?: components["schemas"]["MovedHistory"] | null;
             /** @description The ID of the file or folder. */
             id?: string | null;
             /** @description The path of the file or folder after the change, or before it was deleted. */
@@ -4058,13 +4080,28 @@ export interface components {
              */
             exposing_links: number;
             /**
-             * @description The members of the source who are not members of the destination. They can still restore the
-             *     files from the source's history.
+             * @description The members of the source who are not members of the destination. They can still restore
+             *     whatever stays in the source's history.
              */
             former_readers: string[];
+            /** @description What happens to the history of the files. */
+            history: components["schemas"]["MovedHistory"];
+            /**
+             * Format: u-int64
+             * @description The number of open invitations to the destination, whose holders can join and see the files.
+             */
+            invites: number;
             /** @description The members of the destination who are not members of the source. */
             new_readers: string[];
         };
+        /**
+         * @description What a move to another project does with the history of the files. With `moved`, their versions
+         *     follow them, and the source has nothing left to restore. With `kept`, the versions stay in the
+         *     source, whose members can restore the files. With `partial`, only the files that the mover alone
+         *     has written take their versions along.
+         * @enum {string}
+         */
+        MovedHistory: "moved" | "partial" | "kept";
         /** @description Where a file or folder has gone that was moved to another project. */
         MovedOut: {
             /**
@@ -4298,7 +4335,10 @@ export interface components {
              * @description The maximum number of downloads.
              */
             downloads?: number | null;
-            /** @description When the link expires: an RFC 3339 time, or a duration such as `7d`. */
+            /**
+             * @description When the link expires: an RFC 3339 time, or a duration such as `7d`. Defaults to 30 days.
+             *     Null makes the link valid until it is removed.
+             */
             expires?: string | null;
             /**
              * Format: u-int64
@@ -4309,13 +4349,18 @@ export interface components {
             kind?: "read" | "upload" | "both" | null;
             /**
              * @description If true, creates a one-time link to a file. The file is deleted after one download or at
-             *     `expires`, which defaults to one hour from now.
+             *     `expires`, which is one hour from now if it is omitted or null.
              */
             parcel?: boolean | null;
             /** @description The password required to open the link, 8 to 1,024 bytes. */
             password?: string | null;
             /** @description The path of the file or folder to share. An empty string shares the whole project. */
             path: string;
+            /**
+             * @description Confirms that the link may show files that guests have added through an upload-only link.
+             *     Without it, such a request fails with the code `uploads-would-be-readable`.
+             */
+            reveal_uploads?: boolean | null;
             /**
              * Format: u-int64
              * @description The total size of the files that visitors can upload in bytes. Defaults to 10 GiB.
@@ -4527,10 +4572,12 @@ export interface components {
             /** @description True if the password alone is not enough. */
             needed: boolean;
         };
-        /** @description Paths to look up. */
+        /** @description Files and folders to look up, at most 1,000 in all. */
         PathsToFind: {
-            /** @description Up to 1,000 paths in the project. */
-            paths: string[];
+            /** @description The IDs of files and folders, which are found wherever they have moved within the project. */
+            ids?: string[];
+            /** @description Paths in the project. */
+            paths?: string[];
         };
         /** @description A file or folder that the user has paused. */
         PausedPath: {
@@ -4616,7 +4663,7 @@ export interface components {
             paths: string[];
             /** @description The path of the folder there that the files would be moved into. */
             to_folder: string;
-            /** @description The ID or name of the destination project. */
+            /** @description The ID or name of the destination project, which may be the same project. */
             to_project: string;
         };
         Problem: {
@@ -4736,7 +4783,7 @@ export interface components {
             is_folder?: boolean | null;
             /** @description The path before a rename. Null for other events. */
             old_path?: string | null;
-            /** @description The path of the file or folder. Null for an event about a member. */
+            /** @description The path of the file or folder. Null for an event about a member or about readers. */
             path?: string | null;
             /** @description The ID of the project. */
             project: string;
@@ -4819,6 +4866,35 @@ export interface components {
              * @description The number of versions that were deleted.
              */
             purged: number;
+        };
+        /** @description A working share link that reaches a file or folder. */
+        ReachingShare: components["schemas"]["Share"] & {
+            /**
+             * @description The paths of the originals whose copies the link shows, as far as they are the item or are
+             *     in it. Incomplete if there are thousands.
+             */
+            originals: string[];
+            /** @enum {string} */
+            reach: "item" | "above" | "copy" | "inside";
+        };
+        /** @description Who can read a file or folder, or a part of it. */
+        Readers: {
+            /** @description The invitations to the project that are neither expired nor used up, oldest first. */
+            invites: components["schemas"]["Invite"][];
+            /**
+             * @description The working share links of all members: to the item, to folders above it, to copies, and to
+             *     items inside it, in this order.
+             */
+            links: components["schemas"]["ReachingShare"][];
+            /** @description The members of the project, sorted by name. */
+            members: components["schemas"]["Member"][];
+            /** @description True if there is no invitation, and no link that allows reading. */
+            members_only: boolean;
+            /**
+             * Format: u-int64
+             * @description The number of further links, which were left out because the paths are very long.
+             */
+            omitted_links: number;
         };
         /** @description The state of an upload after a chunk has been stored. */
         ReceivedChunk: components["schemas"]["UploadProgress"] & {
@@ -5555,6 +5631,11 @@ export interface components {
             /** @description The session's ID: 16 hex digits. */
             id: string;
             last_used?: components["schemas"]["TokenUse"] | null;
+            /**
+             * Format: u-int64
+             * @description The number of share links that were made in the session, and end if the caller revokes it.
+             */
+            links: number;
         };
         /** @description A share link. */
         Share: {
@@ -5583,11 +5664,17 @@ export interface components {
              * @description The total number of files that visitors can upload, or null if uploads are not allowed.
              */
             files?: number | null;
+            /**
+             * @description Where the target was last, if `path` is null. Only the link's creator gets this, and only
+             *     while the history has the target.
+             */
+            former_path?: string | null;
             /** @description The share link ID: 16 hexadecimal digits. */
             id: string;
             /**
              * @description True if the link does not work at the moment, because its target is deleted, it has expired
-             *     or has no downloads left, or its creator may no longer share.
+             *     or has no downloads left, the login that made it was removed, or its creator may no longer
+             *     share.
              */
             inactive?: boolean;
             /** @description True if the target is a folder. */
@@ -5625,6 +5712,12 @@ export interface components {
              *     allowed.
              */
             upload_bytes?: number | null;
+            /**
+             * Format: u-int64
+             * @description How many shared photos in the link's folder its guests no longer see, because the originals
+             *     were deleted, edited or moved to another project.
+             */
+            withdrawn?: number;
         };
         /** @description A request to update a share link. Omitted fields are left unchanged. */
         ShareUpdate: {
@@ -5644,6 +5737,11 @@ export interface components {
             kind?: "read" | "upload" | "both" | null;
             /** @description The password required to open the link, 8 to 1,024 bytes. Null removes the password. */
             password?: string | null;
+            /**
+             * @description Confirms that the link may show files that guests have added through an upload-only link.
+             *     Without it, such a request fails with the code `uploads-would-be-readable`.
+             */
+            reveal_uploads?: boolean | null;
             /**
              * Format: u-int64
              * @description The total size of the files that visitors can upload in bytes.
@@ -5780,6 +5878,11 @@ export interface components {
             /** @enum {string} */
             kind: "device" | "app";
             last_used?: components["schemas"]["TokenUse"] | null;
+            /**
+             * Format: u-int64
+             * @description The number of share links that were made with the token, and end if the caller revokes it.
+             */
+            links?: number;
             /** @description The name that the user chose. */
             name: string;
             /**
@@ -6180,9 +6283,9 @@ export interface components {
             remove_totp?: boolean;
             /**
              * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their
-             *     identity provider accounts.
+             *     identity provider accounts. Defaults to true if `password` is set.
              */
-            revoke_tokens?: boolean;
+            revoke_tokens?: boolean | null;
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
         };
@@ -6845,7 +6948,10 @@ export interface operations {
     };
     delete_api_auth_sessions: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` keeps the share links that were made with these credentials. Otherwise they end, unless the caller revokes its own credentials. */
+                keep_links?: "" | "true" | "false";
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -6872,7 +6978,10 @@ export interface operations {
     };
     delete_api_auth_sessions_id: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` keeps the share links that were made with these credentials. Otherwise they end, unless the caller revokes its own credentials. */
+                keep_links?: "" | "true" | "false";
+            };
             header?: never;
             path: {
                 id: string;
@@ -7203,7 +7312,10 @@ export interface operations {
     };
     delete_api_devices_id: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` keeps the share links that were made with these credentials. Otherwise they end, unless the caller revokes its own credentials. */
+                keep_links?: "" | "true" | "false";
+            };
             header?: never;
             path: {
                 id: string;
@@ -8502,9 +8614,9 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
-                "application/json": components["schemas"]["PathsToFind"];
+                "application/json": components["schemas"]["PathsToFind"] | null;
             };
         };
         responses: {
@@ -9403,6 +9515,40 @@ export interface operations {
             };
         };
     };
+    get_api_projects_project_readers: {
+        parameters: {
+            query?: {
+                /** @description The file or folder. Defaults to the whole project. */
+                path?: string;
+            };
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Readers"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_api_projects_project_restore: {
         parameters: {
             query?: never;
@@ -9479,7 +9625,7 @@ export interface operations {
     get_api_projects_project_shares: {
         parameters: {
             query?: {
-                /** @description Only the working links that reach this path, including links to folders above it. */
+                /** @description Only the working links that reach this path, including links to folders above it and to shared copies. */
                 path?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
@@ -11886,7 +12032,10 @@ export interface operations {
     };
     delete_api_tokens_id: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` keeps the share links that were made with these credentials. Otherwise they end, unless the caller revokes its own credentials. */
+                keep_links?: "" | "true" | "false";
+            };
             header?: never;
             path: {
                 id: string;

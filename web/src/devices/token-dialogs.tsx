@@ -31,7 +31,7 @@ export function openRenameDialog(token: Token) {
 export function openRemoveDialog(token: Token, onRemoved?: () => void) {
   openDialog((close) => {
     async function submit(field: (name: string) => string) {
-      await removeToken(token, keepsLinks(field, token.links));
+      await removeToken(token, keepsLinks(field, token.links ?? 0));
       close();
       showToast(texts().removed(token.name));
       onRemoved?.();
@@ -40,7 +40,7 @@ export function openRemoveDialog(token: Token, onRemoved?: () => void) {
       <Dialog title={texts().remove(token.name)} onClose={close}>
         <Form submitLabel={texts().confirmRemove} onSubmit={submit}>
           <p>{texts()[token.kind]}</p>
-          <EndLinksField count={token.links} />
+          <EndLinksField count={token.links ?? 0} />
         </Form>
       </Dialog>
     );

@@ -1709,7 +1709,7 @@ export const features: FeatureTexts = {
       notSaved: "Die Änderung wurde nicht gespeichert.",
       revealUploads: (folder) =>
         `Gästen, die Dateien in „${folder}“ abgelegt haben, wurde gesagt, dass andere mit dem Link sie nicht sehen. Diese Dateien allen mit diesem Link zeigen?`,
-      reveal: "Ihre Dateien zeigen",
+      reveal: "Dateien zeigen",
       cancel: "Abbrechen",
       never: "Ohne Konto. Noch hat ihn niemand geöffnet.",
       opened: (n) => `Ohne Konto. ${n === 1 ? "Einmal" : `${n}-mal`} geöffnet.`,

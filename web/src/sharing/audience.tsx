@@ -6,6 +6,7 @@ import { Icon } from "../components/icon";
 import { coreTexts } from "../i18n";
 import { pageUrl } from "../router";
 import { createReaders } from "./create-readers";
+import "./audience.css";
 
 const texts = () => coreTexts().files.folderHeader;
 
@@ -14,10 +15,12 @@ export default function Audience(props: { project: Project; path: string }) {
   return (
     <Show when={readers()}>
       {(readers) => (
-        <a class="link row" href={pageUrl("projects", props.project.id)}>
+        <a class="link row audience" href={pageUrl("projects", props.project.id)}>
           <Icon name={isPrivate(readers()) ? "lock" : "people"} small />
-          {describe(readers())}
-          {props.project.role === "owner" && ` · ${texts().manage}`}
+          <span class="truncate">
+            {describe(readers())}
+            {props.project.role === "owner" && ` · ${texts().manage}`}
+          </span>
         </a>
       )}
     </Show>

@@ -1,6 +1,6 @@
 // Shares a file or folder with the project's members, or with anyone through a link.
 
-import { Show, createMemo, createResource, createSignal, untrack } from "solid-js";
+import { Show, createMemo, createResource, createSignal, onMount, untrack } from "solid-js";
 import { Problem } from "../api/client";
 import type { Link, Project } from "../api/types";
 import { findProject } from "../layout/projects";
@@ -43,6 +43,11 @@ interface Question {
   text: string;
   confirmLabel: string;
   run: () => Promise<void>;
+}
+
+/** Scrolls to a message, because the control that caused it can be at the other end of the dialog. */
+function reveal(element: HTMLElement) {
+  onMount(() => element.scrollIntoView({ block: "nearest" }));
 }
 
 function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () => void }) {
@@ -175,7 +180,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
         </header>
         <Show when={failure()}>
           <ul>
-            <li>
+            <li ref={reveal}>
               <Icon name="warning" />
               <span class="grow small danger" role="alert">
                 {failure()}
@@ -186,16 +191,18 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
         <Show when={question()} keyed>
           {({ text, confirmLabel }) => (
             <ul>
-              <li class="wrap end">
+              <li class="wrap end" ref={reveal}>
                 <span class="fill-row small warn" role="alert">
                   {text}
                 </span>
-                <button class="btn" onClick={() => answer(false)}>
-                  {texts().cancel}
-                </button>
-                <button class="btn danger" onClick={() => answer(true)}>
-                  {confirmLabel}
-                </button>
+                <span class="row">
+                  <button class="btn" onClick={() => answer(false)}>
+                    {texts().cancel}
+                  </button>
+                  <button class="btn danger" onClick={() => answer(true)}>
+                    {confirmLabel}
+                  </button>
+                </span>
               </li>
             </ul>
           )}
