@@ -6,7 +6,7 @@
 //! there is one, so swaps and chains need no special handling.
 
 use super::conflicts::relocate_git_copies;
-use super::displaced::{original_path, parking_path};
+use super::displaced::{Displaced, original_path, parking_path};
 use super::entry::is_known_id;
 use super::filter::Filter;
 use super::root::LocalRoot;
@@ -48,6 +48,32 @@ pub(super) fn linked_folders(
         }
     }
     origin.linked(&nodes)
+}
+
+/// Skips both folders at the path of a `linked` folder while files are being written to the local
+/// one. If the server's folder took the path now, an import would continue behind the link.
+pub(super) fn postpone_busy_folders(rows: &mut Rows, linked: &HashSet<NodeId>) {
+    let mut busy = Vec::new();
+    for (path, row) in rows.iter() {
+        if let SideState::Present(remote) = &row.remote
+            && linked.contains(&NodeId(remote.id.number))
+            && rows
+                .range(below(path))
+                .any(|(_, row)| row.local == SideState::Unknown)
+        {
+            busy.push(path.clone());
+        }
+    }
+    if busy.is_empty() {
+        return;
+    }
+
+    for path in &busy {
+        for (_, row) in rows.range_mut(below(path)) {
+            row.skip();
+        }
+    }
+    Displaced::unmoved(busy).postpone(rows);
 }
 
 /// Returns the actions that move local folders out of the way. `linked` is the result of

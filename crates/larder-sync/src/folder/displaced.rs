@@ -116,6 +116,11 @@ impl Displaced {
         Self(displaced)
     }
 
+    /// Stands for items that have not moved, for [`Displaced::postpone`].
+    pub(super) fn unmoved(paths: Vec<TreePath>) -> Self {
+        Self(paths.into_iter().map(|path| (path, None)).collect())
+    }
+
     /// Returns the renames that park the nodes.
     pub(super) fn parking_actions(
         &self,

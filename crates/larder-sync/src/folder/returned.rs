@@ -2,7 +2,7 @@
 //!
 //! For example, Anna moves the shared `Trip` to her desktop's trash, and restores it the next day.
 //! The server has deleted the node by then. The folder is recognized by its inode, and only counts
-//! if nothing in it is newer than its deletion, because the link had ended in between.
+//! if it holds exactly the same items, because the link had ended in between.
 
 use super::collisions::KnownFolders;
 use super::displaced::local_arrivals;
@@ -10,7 +10,7 @@ use super::entry::is_known_id;
 use super::round::Round;
 use super::summary::is_server_failure;
 use super::writer::node_name;
-use larder_core::{NodeId, OutboxStep, Result};
+use larder_core::{ChunkId, NodeId, OutboxStep, Result};
 use larder_policy::folder_sync::path::{ancestors, below, parent};
 use larder_policy::folder_sync::{ChangeToken, ItemId, Row, SideState, TreePath};
 use larder_store::log::Disk;
@@ -28,8 +28,8 @@ struct DeletedItem {
     node: u64,
     /// The local item as it was last synced.
     token: ChangeToken,
-    /// The latest change to anything below a folder, in nanoseconds.
-    last_change_ns: i64,
+    /// The [`hash_contents`] of a folder.
+    contents_hash: u64,
 }
 
 impl Round<'_> {
@@ -66,13 +66,13 @@ impl Round<'_> {
                 continue;
             };
             let contents = self.rows.range(below(path));
-            let changes =
-                contents.filter_map(|(_, row)| Some(last_change_ns(&row.base.as_ref()?.local)));
+            let contents =
+                contents.filter_map(|(item, row)| Some((item, row.base.as_ref()?.local)));
             items.retain(|item| item.token.id != base.local.id);
             items.push(DeletedItem {
                 node: base.remote.id.number,
                 token: base.local,
-                last_change_ns: changes.max().unwrap_or_default(),
+                contents_hash: hash_contents(path, contents),
             });
         }
         items.drain(..items.len().saturating_sub(MAX_DELETED_ITEMS));
@@ -129,17 +129,15 @@ impl Round<'_> {
         Ok(undeleted_count > 0)
     }
 
-    /// Returns true if the local item at `path` has nothing that it lacked when it was deleted.
+    /// Returns true if the local item at `path` and its contents are as they were when deleted.
     fn is_as_deleted(&self, path: &TreePath, item: &DeletedItem) -> bool {
         // A move changes the ctime of the item itself, but not of its contents.
         let token = self.rows[path].change_token;
         let is_unedited =
             (token.size_bytes, token.mtime) == (item.token.size_bytes, item.token.mtime);
-        is_unedited
-            && self.rows.range(below(path)).all(|(_, row)| {
-                row.local != SideState::Unknown
-                    && last_change_ns(&row.change_token) <= item.last_change_ns
-            })
+        let contents = self.rows.range(below(path));
+        let contents = contents.map(|(item, row)| (item, row.change_token));
+        is_unedited && hash_contents(path, contents) == item.contents_hash
     }
 
     /// Returns the remembered items. A damaged file counts as empty, which leaves the links ended.
@@ -157,7 +155,12 @@ impl Round<'_> {
     }
 }
 
-/// Returns when a local item was last changed. A folder's token only has its birth time.
-fn last_change_ns(token: &ChangeToken) -> i64 {
-    token.ctime.0.max(token.id.generation)
+/// Hashes the names and change tokens of the items below `folder`, wherever that folder is.
+fn hash_contents<'a>(
+    folder: &[u8],
+    items: impl Iterator<Item = (&'a TreePath, ChangeToken)>,
+) -> u64 {
+    let relative = items.map(|(path, token)| (&path[folder.len()..], token));
+    let bytes = postcard::to_vec(&Vec::from_iter(relative)).expect("plain values always serialize");
+    ChunkId::from_body(&bytes).prefix()
 }

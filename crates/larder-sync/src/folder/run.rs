@@ -2,7 +2,9 @@
 //! differs.
 
 use super::background::BackgroundTransfers;
-use super::collisions::{KnownFolders, check_separated, linked_folders, separate_folders};
+use super::collisions::{
+    KnownFolders, check_separated, linked_folders, postpone_busy_folders, separate_folders,
+};
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
@@ -528,6 +530,9 @@ impl FolderSync {
             }
             let linked = linked_folders(round.origin, &comparison.rows, &known)?;
             drop(known);
+            if is_fully_compared {
+                postpone_busy_folders(&mut comparison.rows, &linked);
+            }
 
             let journal = self.journal.lock();
             let commits_before = journal.commit_count();

@@ -79,6 +79,28 @@ fn new_folder_is_not_merged_into_one_with_a_link() {
 }
 
 #[test]
+fn new_folder_keeps_its_path_while_it_is_being_filled() {
+    let (server, [anna, ben]) = devices(["moved", "other"]);
+    anna.write("Trip/beach", "beach");
+    anna.sync();
+    let link = share(&server, "Trip");
+    ben.write("Trip/first", "private");
+    ben.rename("moved", "Trip/moved");
+    let import = fs::File::create(ben.path("Trip/film")).expect("the file is created");
+
+    let summary = ben.try_sync().expect("the folder syncs");
+    assert_eq!((summary.sent, summary.received, summary.deleted), (0, 0, 0));
+    assert_eq!(Vec::from_iter(summary.waiting.keys()), ["Trip/film"]);
+    ben.write("Trip/last", "private");
+    drop(import);
+
+    ben.sync();
+    assert_eq!(names_in(&server, link), ["beach"]);
+    let copy = id_at(&server, "Trip (conflict from laptop)");
+    assert_eq!(names_in(&server, copy), ["film", "first", "last", "moved"]);
+}
+
+#[test]
 fn folders_are_merged_if_no_link_would_show_more() {
     for (is_shared, file) in [(false, "Trip/passport"), (true, "Trip/beach")] {
         let (server, [anna, ben]) = devices([]);
@@ -204,24 +226,31 @@ fn file_that_returns_after_a_long_absence_keeps_its_link_through_later_saves() {
 
 #[test]
 fn links_come_back_with_a_folder_that_returns_unchanged_from_the_trash() {
-    for is_changed in [false, true] {
+    for added in [None, Some("new file"), Some("older folder")] {
+        let trash = tempfile::tempdir().expect("the temporary folder is created");
+        let older = trash.path().join("Passports");
+        fs::create_dir(&older).expect("the folder is created");
+        fs::write(older.join("anna"), "private").expect("the file is written");
+
         let (server, [one, other]) = devices(["all/Trip/beach", "all/Trip/plan", "other"]);
         let shared = ["all/Trip", "all/Trip/plan"];
         let links = shared.map(|path| share(&server, path));
-        let trash = tempfile::tempdir().expect("the temporary folder is created");
         let trashed = trash.path().join("all");
         fs::rename(one.path("all"), &trashed).expect("the folder is trashed");
         one.sync();
         assert_eq!(links.map(|link| served(&server, link)), [None; 2]);
 
-        if is_changed {
-            fs::write(trashed.join("Trip/passport"), "private").expect("the file is written");
+        let addition = trashed.join("Trip/added");
+        match added {
+            Some("new file") => fs::write(addition, "private").expect("the file is written"),
+            Some(_) => fs::rename(older, addition).expect("the folder is moved"),
+            None => {}
         }
         fs::rename(&trashed, one.path("all")).expect("the folder is restored");
         one.sync();
         assert_eq!(
             links.map(|link| served(&server, link)),
-            shared.map(|path| (!is_changed).then_some(id_at(&server, path)))
+            shared.map(|path| added.is_none().then_some(id_at(&server, path)))
         );
 
         other.sync();
