@@ -5,7 +5,7 @@ use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{DrivePath, NodeId, ProjectNumber, Result, Role, existing};
+use larder_core::{DrivePath, Name, NodeId, ProjectNumber, Result, Role, existing};
 use larder_drive::{desktop_trash, is_purged};
 use larder_rest_proto::{Share, time};
 use larder_store::Catalog;
@@ -249,7 +249,12 @@ fn last_path(catalog: &dyn Catalog, link: &ShareLink) -> Result<Option<DrivePath
         let Some((parent, name)) = node.and_then(|node| Some((node.parent, node.name?))) else {
             return Ok(None);
         };
-        names.push(name);
+        // A synced or published folder adds this label just before it deletes a replaced item.
+        let label = format!(" (replaced {:x})", id.0);
+        match str::from_utf8(name.as_bytes()) {
+            Ok(text) => names.push(Name::new(text.replace(&label, "")).unwrap_or(name)),
+            Err(_) => names.push(name),
+        }
         id = parent;
     }
     let names = names.into_iter().rev();
