@@ -207,6 +207,10 @@ pub trait ChunkStore: Send + Sync {
     /// files has. Does nothing in a store without projects.
     fn doubt_possession(&self) {}
 
+    /// Like [`ChunkStore::doubt_possession`], for history that has expired. Nobody has asked to take
+    /// that content back, so the doubt waits for the next garbage collection.
+    fn note_expiry(&self) {}
+
     /// Makes those of `ids` missing for this project that only other projects still have in their
     /// files. Call this for ids that a client has named, before leasing them. The first such call
     /// after a purge may read the whole project.

@@ -507,14 +507,14 @@ impl Commits {
         }
     }
 
-    /// Records that content has left the project for good.
-    pub(super) fn note_purge(&self) {
-        self.chunks.doubt_possession();
+    /// Records that a part of the history has expired.
+    pub(super) fn note_expiry(&self) {
+        self.chunks.note_expiry();
     }
 
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
         if changes.contains(&CatalogChange::Purged) {
-            self.note_purge();
+            self.chunks.doubt_possession();
         }
         self.announce(CommitEvent {
             frontend: actor.frontend,

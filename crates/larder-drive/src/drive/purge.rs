@@ -251,7 +251,7 @@ impl Retention {
         };
         let committed = self.catalog.commit(commit)?;
         if committed.purged > 0 {
-            self.commits.note_purge();
+            self.commits.note_expiry();
         }
         self.commits.subscribers().notify(&committed.changes);
         Ok(committed.purged)

@@ -173,6 +173,10 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         self.possession.doubts().raise(self.project);
     }
 
+    fn note_expiry(&self) {
+        self.possession.doubts().note_expiry(self.project);
+    }
+
     fn verify_possession(&self, ids: &[ChunkId]) -> Result<()> {
         self.possession.verify(self.project, ids)
     }

@@ -9,6 +9,8 @@ use std::collections::{HashMap, HashSet};
 pub(super) struct Doubts {
     /// A project that is missing here has not been looked at since the start.
     projects: Mutex<HashMap<ProjectNumber, Doubt>>,
+    /// The projects whose history has expired since the last garbage collection.
+    expired: Mutex<HashSet<ProjectNumber>>,
     /// Lets one scan run at a time.
     scan_lock: Mutex<()>,
     /// The project that is being scanned, and the prefixes of the chunks that it has stored since.
@@ -26,6 +28,19 @@ impl Doubts {
     /// Records that `project` has purged something.
     pub(super) fn raise(&self, project: ProjectNumber) {
         self.projects.lock().entry(project).or_default().raised += 1;
+    }
+
+    /// Records that a part of the history of `project` has expired.
+    pub(super) fn note_expiry(&self, project: ProjectNumber) {
+        self.expired.lock().insert(project);
+    }
+
+    /// Raises a doubt about each project whose history has expired since the last call.
+    pub(super) fn raise_for_expiries(&self) {
+        let expired = std::mem::take(&mut *self.expired.lock());
+        for project in expired {
+            self.raise(project);
+        }
     }
 
     /// Returns true if `project` has purged something since its last scan. The first call asks
