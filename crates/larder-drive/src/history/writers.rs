@@ -8,6 +8,7 @@ use super::saves::{MAX_SAVES, Saves};
 use crate::History;
 use larder_core::{ErrorKind, Location, MINUTE_NS, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{Arrival, ArrivalKind, Author, PAGE_SIZE, paginate, versions};
+use larder_store::kv_catalog::saves as recorded_saves;
 use std::collections::{HashMap, HashSet};
 
 /// A write and its commit are at most this many nanoseconds apart.
@@ -19,7 +20,9 @@ const MAX_CONTENTS: usize = 100_000;
 pub(crate) struct FileHistory {
     /// The nodes that saves have replaced, oldest first, and then the file itself.
     pub(crate) nodes: Vec<Node>,
-    /// The states of those nodes that have content, oldest first.
+    /// True if an editor has kept an earlier node as a backup file. `nodes` leaves those out.
+    pub(crate) has_backups: bool,
+    /// The states of the nodes and backups that have content, oldest first.
     pub(crate) contents: Vec<Node>,
     /// The user who has written all of it, if there is one and the history proves it.
     pub(crate) sole_writer: Option<String>,
@@ -98,6 +101,7 @@ impl History<'_> {
         let mut nodes = Vec::new();
         let mut contents = Vec::new();
         let mut writers = HashSet::new();
+        let mut has_backups = false;
         for (node, created_at) in found.into_iter().rev() {
             let mut states = Vec::new();
             for old in versions(self.catalog(), node.id).take(MAX_CONTENTS) {
@@ -114,7 +118,11 @@ impl History<'_> {
             writers.insert(writer.filter(|_| is_provable));
 
             contents.extend(states.into_iter().filter(|state| state.size_bytes() > 0));
-            nodes.push(node);
+            if node.nlink == 0 || node.id == file.id {
+                nodes.push(node);
+            } else {
+                has_backups = true;
+            }
             if contents.len() >= MAX_CONTENTS {
                 return Ok(None);
             }
@@ -124,6 +132,7 @@ impl History<'_> {
         let writer = writers.into_iter().next().flatten();
         Ok(Some(FileHistory {
             nodes,
+            has_backups,
             contents,
             sole_writer: writer.filter(|_| has_one_writer),
         }))
@@ -154,7 +163,14 @@ impl History<'_> {
         for node in deleted.chain(moved) {
             stop::check()?;
             let node = node?;
-            if let Some(successor) = saves.successor_of(node)? {
+            let successor = match saves.successor_of(node)? {
+                Some(successor) => Some(successor),
+                None if self.find_node(node)?.is_some_and(|backup| backup.nlink > 0) => {
+                    recorded_saves::successor(catalog, node, name)?
+                }
+                None => None,
+            };
+            if let Some(successor) = successor {
                 superseded.entry(successor).or_default().push(node);
             }
         }

@@ -11,7 +11,7 @@ use crate::history::{FileHistory, moved_versions_id};
 use crate::{Actor, Drive, SnapshotPin, is_in_tree, is_purged, retry_on_conflict};
 use larder_core::{ManifestRoot, Name, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::moves::{MoveRole, Provenance};
-use larder_store::catalog::{Deleted, PAGE_SIZE, entries, paginate, versions};
+use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, Unlink, entries, paginate, versions};
 use larder_store::{Catalog, Durability, Expect, Op};
 use std::collections::HashSet;
 
@@ -19,6 +19,15 @@ use std::collections::HashSet;
 const BATCH_OPS: usize = 500;
 /// A folder stays in the history if more names than this have been moved out of it.
 const MAX_FORMER_NAMES: usize = 5000;
+/// What Vim, Emacs, Kate and other editors put before and after a file's name for a temporary file.
+const TEMPORARY_NAMES: [(&[u8], &[u8]); 6] = [
+    (b".", b".swp"),
+    (b".", b".swo"),
+    (b".", b".kate-swp"),
+    (b"#", b"#"),
+    (b"", b"~"),
+    (b"", b".tmp"),
+];
 
 /// Selects the files whose history follows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +38,8 @@ pub enum MovedFiles {
     OwnCopied,
     /// All files that the server has moved. The caller has checked that nobody loses anything.
     All,
+    /// Like [`MovedFiles::All`], for files that go back to where they have come from.
+    Returned,
 }
 
 /// Counts the files of a move by what happens to their history.
@@ -60,9 +71,11 @@ impl HistoryCounts {
                 }
                 let deleted = drive.history().deleted_in_folder(id, None, 1)?;
                 counts.left += deleted.entries.len() as u64;
-            } else if movable_history(drive, &node, Some(user))?
-                .is_some_and(|history| keeps_long_enough((drive, to), &history))
+            } else if let Some(history) = movable_history(drive, &node, Some(user))?
+                && keeps_long_enough((drive, to), &history)
             {
+                // The backup of a single file does not come along.
+                counts.left += u64::from(history.has_backups && nodes.contains(&id));
                 counts.taken += 1;
             } else {
                 counts.left += 1;
@@ -110,6 +123,8 @@ struct Attempt<'a> {
     chunks: SharedChunks<'a>,
     arrival: Batch,
     withdrawal: Batch,
+    /// The nodes in `withdrawal`.
+    withdrawn: HashSet<NodeId>,
     /// The number of files in `withdrawal`.
     batch_files: u64,
     _pin: SnapshotPin,
@@ -138,6 +153,7 @@ impl HistoryMove<'_> {
                 chunks: SharedChunks::new(self.from.drive, self.to.drive.chunks()),
                 arrival: Batch::default(),
                 withdrawal: Batch::default(),
+                withdrawn: HashSet::new(),
                 batch_files: 0,
                 _pin: self.from.drive.commits().pin_snapshot(),
             };
@@ -164,8 +180,11 @@ impl<'a> Attempt<'a> {
             let copy = existing(self.copies().node(copy))?;
             if is_in_tree(self.originals(), source)? {
                 self.counts.left += 1;
-            } else {
-                self.move_file(&top, copy)?;
+            } else if let Some(history) = self.move_file(&top, copy.clone())?
+                && let Some(copy) = copy
+            {
+                self.counts.left += u64::from(history.has_backups);
+                self.move_temporary_files_of(&top, &copy)?;
             }
             return self.commit();
         }
@@ -240,7 +259,7 @@ impl<'a> Attempt<'a> {
         stop::check()?;
         let copy = existing(self.copies().lookup(folders[index].copy, name))?;
         if !source.is_folder() {
-            let is_taken = self.move_file(source, copy)?;
+            let is_taken = self.move_file(source, copy)?.is_some();
             folders[index].has_lost_files |= is_taken;
             return Ok(());
         }
@@ -279,11 +298,12 @@ impl<'a> Attempt<'a> {
                 && from.drive.history().last_author(source)?.user.as_deref() == user))
     }
 
-    /// Adds a file that has left the source's tree to the batch. Returns false if its history stays.
-    fn move_file(&mut self, source: &Node, copy: Option<Node>) -> Result<bool> {
+    /// Adds a file that has left the source's tree to the batch. Returns its history, unless that
+    /// stays.
+    fn move_file(&mut self, source: &Node, copy: Option<Node>) -> Result<Option<FileHistory>> {
         let writer = match self.plan.files {
             MovedFiles::Own | MovedFiles::OwnCopied => Some(self.plan.actor.user.as_str()),
-            MovedFiles::All => None,
+            MovedFiles::All | MovedFiles::Returned => None,
         };
         if let Some(copy) = copy
             && self.is_copy(&copy, source)?
@@ -304,10 +324,10 @@ impl<'a> Attempt<'a> {
             }
             self.batch_files += 1;
             self.withdraw(&history.nodes)?;
-            return Ok(true);
+            return Ok(Some(history));
         }
         self.counts.left += 1;
-        Ok(false)
+        Ok(None)
     }
 
     /// Adds the operations that make `contents` the earlier versions of `copy`, unless it has them.
@@ -360,6 +380,10 @@ impl<'a> Attempt<'a> {
     /// Adds the withdrawal of `nodes` to the batch, and commits it if it is full.
     fn withdraw(&mut self, nodes: &[Node]) -> Result<()> {
         for node in nodes {
+            // A file and its backup share their earlier nodes.
+            if !self.withdrawn.insert(node.id) {
+                continue;
+            }
             let unchanged = Expect::Version(node.id, node.version);
             self.withdrawal.expect.push(unchanged);
             self.withdrawal.ops.push(Op::Withdraw { node: node.id });
@@ -387,6 +411,7 @@ impl<'a> Attempt<'a> {
             }
         }
         self.chunks.release();
+        self.withdrawn.clear();
         self.counts.taken += std::mem::take(&mut self.batch_files);
         Ok(())
     }
@@ -395,7 +420,7 @@ impl<'a> Attempt<'a> {
     fn withdraw_emptied(&mut self, mut folders: Vec<Folder>) -> Result<()> {
         for index in (0..folders.len()).rev() {
             if folders[index].has_lost_files {
-                self.withdraw_temporary_files(folders[index].source)?;
+                self.move_temporary_files(folders[index].source, folders[index].copy)?;
                 if let Some(parent) = folders[index].parent {
                     folders[parent].has_lost_files = true;
                 }
@@ -420,20 +445,82 @@ impl<'a> Attempt<'a> {
         self.commit()
     }
 
-    /// Withdraws the mover's deleted swap files and the like, which hold the text of other files.
-    fn withdraw_temporary_files(&mut self, folder: NodeId) -> Result<()> {
-        let HistoryMove { from, actor, .. } = self.plan;
+    /// Moves the mover's deleted swap files and the like from the history of `folder` to that of its
+    /// `copy`. They hold the text of other files.
+    fn move_temporary_files(&mut self, folder: NodeId, copy: NodeId) -> Result<()> {
         let catalog = self.originals();
         for deletion in paginate(|last| catalog.deleted_page(folder, last, PAGE_SIZE)) {
-            if let Some(node) = retained(catalog, deletion?.node)?
-                && node.nlink == 0
-                && from.drive.history().is_temporary(&node)?
-                && movable_history(from.drive, &node, Some(&actor.user))?.is_some()
-            {
-                self.withdraw(&[node])?;
-            }
+            self.move_if_temporary(deletion?, copy)?;
         }
         Ok(())
+    }
+
+    /// Like [`Attempt::move_temporary_files`], for those that editors have made for one `file`.
+    fn move_temporary_files_of(&mut self, file: &Node, copy: &Node) -> Result<()> {
+        let catalog = self.originals();
+        let Some(name) = &file.name else {
+            return Ok(());
+        };
+        for (prefix, suffix) in TEMPORARY_NAMES {
+            let Ok(name) = Name::new([prefix, name.as_bytes(), suffix].concat()) else {
+                continue;
+            };
+            let location = (file.parent, name);
+            for deletion in paginate(|last| catalog.deletions_at(&location, last, PAGE_SIZE)) {
+                self.move_if_temporary(deletion?, copy.parent)?;
+            }
+        }
+        self.commit()
+    }
+
+    /// Moves a deleted node to the history of the folder `parent` in the destination, if it is a
+    /// temporary file of the mover.
+    fn move_if_temporary(&mut self, deletion: Deleted, parent: NodeId) -> Result<()> {
+        let HistoryMove { from, actor, .. } = self.plan;
+        let name = deletion.name;
+        // In a return, the file may hold text that the first project has never had.
+        if self.plan.files == MovedFiles::Returned || self.withdrawn.contains(&deletion.node) {
+            return Ok(());
+        }
+        let Some(node) = retained(self.originals(), deletion.node)? else {
+            return Ok(());
+        };
+        if node.nlink > 0
+            || !from.drive.history().is_temporary(&node)?
+            || existing(self.copies().lookup(parent, &name))?.is_some()
+        {
+            return Ok(());
+        }
+        let Some(history) = movable_history(from.drive, &node, Some(&actor.user))? else {
+            return Ok(());
+        };
+
+        for state in &history.contents {
+            self.chunks.add(state)?;
+            let id = self.copies().new_id()?;
+            let node = Box::new(NewNode {
+                id,
+                kind: state.kind,
+                mode: state.mode & 0o777,
+                uid: state.uid,
+                gid: state.gid,
+                content: state.content.clone(),
+                mtime: Some(state.mtime),
+                draft: false,
+            });
+            let (name, mode) = (name.clone(), Unlink::File);
+            self.arrival.ops.extend([
+                Op::not_a_save(id),
+                Op::Create {
+                    parent,
+                    name: name.clone(),
+                    node,
+                },
+                Op::AdvanceTime,
+                Op::Unlink { parent, name, mode },
+            ]);
+        }
+        self.withdraw(&history.nodes)
     }
 
     /// Returns true if a folder has left the tree, and has never had anything that is still in the

@@ -70,7 +70,8 @@ impl Moves {
             }
             HistoryPlan::Keep => return Ok(MovedHistory::Kept),
             HistoryPlan::TakeOwn => MovedFiles::Own,
-            HistoryPlan::TakeAll | HistoryPlan::Return => MovedFiles::All,
+            HistoryPlan::TakeAll => MovedFiles::All,
+            HistoryPlan::Return => MovedFiles::Returned,
         };
 
         let drives = (

@@ -154,6 +154,44 @@ fn the_versions_of_the_movers_file_follow_it_through_saves_and_renames() -> Resu
 }
 
 #[test]
+fn the_swap_files_of_a_single_file_follow_it() -> Result<()> {
+    let family = Family::with_folder_in(HOME)?;
+    family.put("ann", HOME, "letter", 1)?;
+    for file in [".letter.swp", "other.tmp"] {
+        family.put("ann", HOME, file, 2)?;
+        family.remove("ann", file)?;
+    }
+
+    family.move_path("letter", HOME, WORK)?;
+    assert_eq!(family.lengths(HOME, ".letter.swp")?, [0; 0]);
+    assert_eq!(family.lengths(WORK, ".letter.swp")?, [2]);
+    assert_eq!(family.lengths(HOME, "other.tmp")?, [2]);
+    Ok(())
+}
+
+#[test]
+fn versions_follow_through_a_backup_that_an_editor_has_kept() -> Result<()> {
+    for (source, file, history) in [
+        ("trip/letter", "letter", MovedHistory::Partial),
+        ("trip", "trip/letter", MovedHistory::Moved),
+    ] {
+        let family = Family::with_folder_in(HOME)?;
+        family.put("ann", HOME, "trip/letter", 1)?;
+        for len in 2..=4 {
+            family.rename("ann", "trip/letter", "trip/letter~")?;
+            family.put("ann", HOME, "trip/letter", len)?;
+        }
+
+        assert_eq!(family.move_path(source, HOME, WORK)?.history, history);
+        assert_eq!(family.lengths(WORK, file)?, [1, 2, 3, 4]);
+        let left = family.lengths(HOME, "trip/letter")?;
+        let backup = Vec::from_iter((history == MovedHistory::Partial).then_some(3));
+        assert_eq!(left, backup);
+    }
+    Ok(())
+}
+
+#[test]
 fn what_someone_else_has_written_stays_restorable() -> Result<()> {
     for writers in [["vic", "ann"], ["ann", "vic"], ["vic", "vic"]] {
         for is_in_place in [true, false] {
@@ -212,6 +250,7 @@ fn a_folder_leaves_the_history_unless_it_has_other_work() -> Result<()> {
 
         let moved = family.move_path("trip", HOME, WORK)?;
         assert_eq!(family.lengths(WORK, "trip/diary")?, [1, 2]);
+        assert_eq!(family.lengths(WORK, "trip/.diary.swp")?, [3]);
         for path in ["trip/diary", "trip/.diary.swp"] {
             assert_eq!(family.lengths(HOME, path)?, [0; 0], "{path}");
         }
