@@ -4,7 +4,7 @@ use crate::clock;
 use crate::disk::copy_directory;
 use crate::files::Files;
 use crate::operation::{Client, User};
-use crate::server::Server;
+use crate::server::{Server, client, listen};
 use crate::tree::{Content, FolderId, Tree, is_within, moved, parent};
 use larder_client::HttpOrigin;
 use larder_core::{DrivePath, Error, ErrorKind, Result};
@@ -119,9 +119,17 @@ impl Folder {
     /// Syncs the folder. `is_restored` says whether either side has come from a backup since the
     /// last sync.
     pub fn sync(&mut self, server: &Server, is_restored: bool) -> Result<SyncSummary> {
-        let mut summary = match self.run(false) {
-            // The error tells the user to start over.
-            Err(error) if is_restored && error.kind() == ErrorKind::Conflict => self.run(true)?,
+        let mut outcome = self.run(false);
+        // The error tells the user to start over.
+        let starts_over = is_restored
+            && outcome
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Conflict);
+        if starts_over {
+            outcome = self.run(true);
+        }
+
+        let mut summary = match outcome {
             // A folder has to give up its path, but only that path excludes its keys.
             Err(error) if error.kind() == ErrorKind::Exists => {
                 self.excludes_all_keys = true;
@@ -136,6 +144,19 @@ impl Folder {
 
         self.ids = server.tree()?.folders;
         Ok(summary)
+    }
+
+    /// Runs a sync that sees the local files, but gets no connection.
+    pub fn scan_offline(&mut self) -> Result<()> {
+        let closed = listen().local_addr().expect("the socket is bound");
+        let client = client(&format!("http://{closed}"), "unused")?;
+        let origin = std::mem::replace(&mut self.origin, Arc::new(HttpOrigin::new(client, "home")));
+        let outcome = self.run(false);
+        self.origin = origin;
+        match outcome {
+            Err(error) if error.kind() == ErrorKind::Unavailable => Ok(()),
+            outcome => outcome.map(drop),
+        }
     }
 
     /// Deletes what the sync has kept of the folders that have moved to other projects. The user's

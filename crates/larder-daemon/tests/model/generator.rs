@@ -6,7 +6,7 @@
 use crate::operation::{
     Client, Command, DesktopAction, Edit, Fullness, LaptopEvent, Operation, SaveStyle, Step, User,
 };
-use crate::tree::{SLOW_NAMES, Tree, is_within, parent, project};
+use crate::tree::{SLOW_NAMES, Tree, file_name, is_within, parent, project};
 use crate::world::{FIRST_FILES, World};
 use larder_testkit::Random;
 use std::collections::VecDeque;
@@ -19,6 +19,8 @@ const MIN_STEPS: u32 = 16;
 const MAX_STEPS: u32 = 40;
 /// The additional steps of a history with a busy file.
 const BUSY_FILE_STEPS: u32 = 24;
+/// The additional steps of a history in which Anna has a project of her own.
+const PRIVACY_STEPS: u32 = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -57,6 +59,8 @@ enum Feature {
     LateDeletions,
     /// One client keeps saving a file, a device works on an earlier version, and that is thinned.
     BusyFiles,
+    /// Anna moves files into and out of a project of her own, and new folders meet shared ones.
+    Privacy,
 }
 
 // A history draws groups of features, because some features only matter in the company of others.
@@ -159,6 +163,11 @@ impl Generator {
         if Random::new(!seed.rotate_left(16)).one_in(6) {
             features.extend(devices.iter().map(|device| (Feature::BusyFiles, *device)));
             steps += BUSY_FILE_STEPS;
+        } else if Random::new(!seed.rotate_left(48)).one_in(4) {
+            for device in &devices {
+                features.extend([(Feature::Privacy, *device); 3]);
+            }
+            steps += PRIVACY_STEPS;
         }
 
         let mut pauses = Random::new(!seed);
@@ -255,6 +264,10 @@ impl Generator {
     }
 
     fn operation(&mut self, world: &World) -> Option<Operation> {
+        if self.number == FIRST_STEP && self.device_with(Feature::Privacy).is_some() {
+            return Some(Operation::Server(Command::CreateOwnProject));
+        }
+
         // Other steps sometimes come in between.
         if !self.random.one_in(4)
             && let Some(operation) = self.planned.pop_front()
@@ -427,6 +440,7 @@ impl Generator {
                 return Some(Operation::BackUpFolder(user));
             }
             Feature::BusyFiles => return self.busy_file(world, device, phone),
+            Feature::Privacy => return self.privacy(world, device),
             Feature::Mishaps => return self.mishap(world, phone),
             Feature::LateDeletions => return self.late_deletion(world, device, phone),
             Feature::Revocation if !world.held.contains_key(&user) => {
@@ -510,6 +524,87 @@ impl Generator {
         self.planned.push_back(aftermath);
         self.focus = (device, path);
         Some(Operation::Sync(other_device))
+    }
+
+    fn privacy(&mut self, world: &World, device: Client) -> Option<Operation> {
+        if !self.planned.is_empty() {
+            return None;
+        }
+        let tree = &world.tree;
+        let phone = Client::Phone(User::Anna);
+        // The names are unique, so that the oracle can tell if one leaks.
+        let shared = self.target(tree, "home", &[&format!("note{}.txt", self.number)])?;
+        let own = format!("{}/diary{}.txt", world.own_project()?, self.number);
+
+        match self.random.below(7) {
+            // A file is in the wrong project, and Anna takes it back.
+            0..3 => {
+                let writer = *self.random.choose(&[phone, device]);
+                self.plan_saves(writer, &shared);
+                let late_edit = match self.random.below(3) {
+                    0 => Edit::Save(shared.clone(), *self.random.choose(&SAVE_STYLES)),
+                    1 => Edit::Copy(shared.clone(), self.target(tree, "home", &FILE_NAMES)?),
+                    _ => Edit::Move(shared.clone(), self.target(tree, "home", &FILE_NAMES)?),
+                };
+                let aftermath = [
+                    Operation::Edit(device, late_edit),
+                    Operation::Server(Command::Undelete(shared.clone())),
+                    Operation::Server(Command::Undo("home".into(), User::Anna, self.number)),
+                    Operation::Server(Command::Move(own.clone(), shared.clone())),
+                ];
+                self.planned.extend([
+                    Operation::Sync(device),
+                    Operation::Server(Command::Move(shared, own)),
+                    self.random.choose(&aftermath).clone(),
+                ]);
+            }
+            // Anna hands over a file, but not its drafts.
+            3 => {
+                self.plan_saves(phone, &own);
+                let command = Command::Move(own, shared);
+                self.planned.push_back(Operation::Server(command));
+            }
+            4 => {
+                let command = self.move_on_server(world, project(&own))?;
+                return Some(Operation::Server(command));
+            }
+            // An unrelated file gets the name of a shared file, long after that was deleted.
+            5 => {
+                let path = self.pick(tree.files.keys())?;
+                self.planned.extend([
+                    Operation::Server(Command::Share(path.clone())),
+                    Operation::Edit(device, Edit::Delete(path.clone())),
+                    Operation::ScanOffline(device.user()),
+                    Operation::Wait,
+                    Operation::Edit(device, Edit::Save(path, SaveStyle::InPlace)),
+                ]);
+            }
+            // A device creates a folder, and Anna shares another folder with the same path.
+            _ => {
+                let folder = self.target(tree, "home", &["d", "e"])?;
+                let save = |client, name| {
+                    let edit = Edit::Save(format!("{folder}/{name}"), SaveStyle::InPlace);
+                    Operation::Edit(client, edit)
+                };
+                self.planned.extend([
+                    save(device, file_name(&shared)),
+                    save(phone, "x.txt"),
+                    Operation::Server(Command::Share(folder.clone())),
+                ]);
+            }
+        }
+        self.planned.pop_front()
+    }
+
+    /// Plans to save and send two versions of a file.
+    fn plan_saves(&mut self, writer: Client, path: &str) {
+        for style in [SaveStyle::InPlace, *self.random.choose(&SAVE_STYLES)] {
+            let edit = Edit::Save(path.to_owned(), style);
+            self.planned.push_back(Operation::Edit(writer, edit));
+        }
+        if !matches!(writer, Client::Phone(_)) {
+            self.planned.push_back(Operation::Sync(writer));
+        }
     }
 
     fn late_deletion(&mut self, world: &World, laptop: Client, phone: Client) -> Option<Operation> {

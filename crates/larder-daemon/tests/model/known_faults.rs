@@ -81,16 +81,6 @@ const SIGNATURES: &[Signature] = &[
         ],
     },
     Signature {
-        name: "link to a folder that a late move has passed through",
-        invariants: &[Invariant::FolderLinksComeBack],
-        kinds: &["laptop Move", "laptop Delete", "Share", "phone Delete"],
-    },
-    Signature {
-        name: "link to a folder that is restored into a new parent",
-        invariants: &[Invariant::FolderLinksComeBack],
-        kinds: &["Share", "phone Delete", "phone Move", "Undelete"],
-    },
-    Signature {
         name: "move to a lost project, whose name is taken",
         invariants: &[Invariant::ReplicasAgree],
         kinds: &[
@@ -144,24 +134,13 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["laptop Save", "Trash", "PutBack", "phone Delete", "Trash"],
     },
     Signature {
-        name: "undo for a linked folder that a late move has passed through",
-        invariants: &[Invariant::FolderLinksComeBack],
-        kinds: &[
-            "laptop Move",
-            "Share",
-            "phone Delete",
-            "laptop Delete",
-            "Undo",
-        ],
-    },
-    Signature {
         name: "undo of a move that arrived as a copy, after a purge",
         invariants: &[Invariant::UndoKeepsOthersWork],
         kinds: &["folder Move", "folder Sync", "Purge", "Undo"],
     },
     Signature {
         name: "restore from the trash of a deleted folder in which a file was moved",
-        invariants: &[Invariant::ReplicasAgree],
+        invariants: &[Invariant::UncontestedChangesArrive],
         kinds: &["phone Delete", "laptop Move", "Trash", "Sync", "PutBack"],
     },
     Signature {
@@ -284,32 +263,6 @@ fn known_fault_a_file_from_the_trash_keeps_its_content_if_a_late_edit_came_first
         sync(Anna),
         sync(Ben),
         Operation::Desktop(Anna, DesktopAction::PutBack("home/x.txt".into())),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "Some(FolderLinksComeBack)")]
-fn known_fault_a_link_comes_back_with_a_folder_that_a_late_move_has_passed_through() {
-    replay([
-        sync(Ben),
-        rename(Ben, "home/a/x.txt", "home/a/b/z.txt"),
-        delete(Client::Laptop(Ben), "home/a/b"),
-        Operation::Server(Command::Share("home/a/b".into())),
-        delete(Client::Phone(Ben), "home/a/b"),
-        sync(Ben),
-        Operation::Server(Command::Undelete("home/a/b".into())),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "Some(FolderLinksComeBack)")]
-fn known_fault_a_link_comes_back_with_a_folder_that_is_restored_into_a_new_parent() {
-    replay([
-        Operation::Server(Command::Share("home/a/b".into())),
-        delete(Client::Phone(Ben), "home/a"),
-        save(Client::Phone(Ben), "home/z.txt", SaveStyle::InPlace),
-        move_to(Client::Phone(Anna), "home/z.txt", "home/a/y.txt"),
-        Operation::Server(Command::Undelete("home/a/b".into())),
     ]);
 }
 
@@ -463,22 +416,6 @@ fn known_fault_a_laptop_shows_a_file_that_outlives_a_folder_it_has_trashed_twice
 }
 
 #[test]
-#[should_panic(expected = "Some(FolderLinksComeBack)")]
-fn known_fault_an_undo_revives_the_link_of_a_folder_that_a_late_move_has_passed_through() {
-    replay([
-        sync(Anna),
-        rename(Anna, "home/a", "home/c"),
-        sync(Anna),
-        rename(Anna, "home/x.txt", "home/c/x.txt"),
-        Operation::Server(Command::Share("home/c".into())),
-        delete(Client::Phone(Anna), "home/c"),
-        delete(Client::Laptop(Anna), "home/c"),
-        sync(Anna),
-        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 5)),
-    ]);
-}
-
-#[test]
 #[should_panic(expected = "Some(NoUnexpectedErrors)")]
 fn known_fault_a_move_into_an_excluded_folder_that_has_left_gets_a_clear_error() {
     replay([
@@ -506,12 +443,11 @@ fn known_fault_an_undo_keeps_a_copy_whose_original_has_been_purged() {
 }
 
 #[test]
-#[should_panic(expected = "Some(ReplicasAgree)")]
+#[should_panic(expected = "Some(UncontestedChangesArrive)")]
 fn known_fault_a_folder_from_the_trash_shows_a_file_whose_move_was_rejected() {
     replay([
         sync(Ben),
         delete(Client::Phone(Ben), "home/a"),
-        move_to(Client::Phone(Ben), "home/x.txt", "home/c/y.txt"),
         rename(Ben, "home/a/x.txt", "home/a/b/y.txt"),
         trash(Ben, "home/a"),
         sync(Ben),

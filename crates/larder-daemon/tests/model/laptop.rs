@@ -1,4 +1,4 @@
-//! A device that mounts every project.
+//! A device that mounts every project of its user.
 
 use crate::clock;
 use crate::device::Device;
@@ -110,7 +110,10 @@ impl Laptop {
 
     /// Replaces the rules of all projects with `rule`.
     pub fn set_rule(&mut self, rule: Option<Rule>, server: &Server, token: &str) -> Result<()> {
-        for (name, handle) in server.projects.iter().filter(|(name, _)| *name != "home") {
+        for (name, handle) in server.projects_of(self.user) {
+            if name == "home" {
+                continue;
+            }
             let origin = server.connect(token, &handle.id)?;
             let rules = origin.rules(None)?;
             if let Some(replica) = self.replicas.get(name) {
@@ -302,7 +305,7 @@ impl Laptop {
     /// Mounts new projects, and receives all changes.
     pub fn pull(&mut self, server: &Server, token: &str) -> Result<()> {
         server.count_files()?;
-        for (name, handle) in &server.projects {
+        for (name, handle) in server.projects_of(self.user) {
             if !self.replicas.contains_key(name) {
                 let number = ProjectNumber(self.replicas.len() as u32 + 1);
                 let key = (number, handle.id.clone());

@@ -15,13 +15,16 @@ mod disk;
 mod files;
 mod folder;
 mod generator;
+mod http;
 mod known_faults;
 mod laptop;
 mod operation;
 mod oracle;
 mod phone;
+mod privacy_stories;
 mod replica;
 mod server;
+mod sharing_table;
 mod slow_line;
 mod stories;
 mod tree;
@@ -47,7 +50,7 @@ const MAX_EXTRA_HISTORIES: u64 = 500;
 const MAX_FAILURES: usize = 10;
 
 /// The number of different values of [`operation::Operation::kind`].
-const OPERATION_KINDS: usize = 61;
+const OPERATION_KINDS: usize = 63;
 
 #[derive(Debug, PartialEq, Eq)]
 struct History {

@@ -3,7 +3,7 @@
 use crate::tree::{Content, SLOW_NAMES, SLOW_OFFSET, file_name};
 use std::fmt;
 
-/// A user. Anna owns the projects, and Ben is an editor.
+/// A user. Anna owns the projects, and Ben is an editor unless a project is her own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum User {
     Anna,
@@ -133,6 +133,8 @@ pub enum DesktopAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Share(String),
+    /// Creates a project of which Ben is not a member.
+    CreateOwnProject,
     Split(String),
     /// Moves a file or folder to another project. Moving it straight back is an undo.
     Move(String, String),
@@ -159,6 +161,8 @@ pub enum Operation {
     Edit(Client, Edit),
     /// Sends and receives everything. The first sync sets up the client.
     Sync(Client),
+    /// A synced folder tries to sync while the server is unreachable.
+    ScanOffline(User),
     /// Writes `.larderignore`, with or without the pattern `*.env`.
     Ignore(Client, bool),
     /// Writes a file that the patterns of the user's synced folder exclude.
@@ -225,6 +229,7 @@ impl fmt::Display for Step {
         match &self.operation {
             Operation::Edit(client, edit) => write!(f, "{client} {edit}"),
             Operation::Sync(client) => write!(f, "{client} syncs"),
+            Operation::ScanOffline(user) => write!(f, "{user:?}'s folder cannot reach the server"),
             Operation::Ignore(client, true) => write!(f, "{client} lists *.env in .larderignore"),
             Operation::Ignore(client, false) => write!(f, "{client} empties .larderignore"),
             Operation::Secret(user, path) => {
@@ -298,6 +303,7 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Share(path) => write!(f, "creates a link to {path}"),
+            Self::CreateOwnProject => write!(f, "creates a project for herself"),
             Self::Move(from, to) => write!(f, "moves {from} to {to}"),
             Self::Split(path) => write!(f, "turns {path} into a project"),
             Self::Undo(project, user, since) => {

@@ -1,53 +1,41 @@
-//! A WebDAV client.
+//! The clients that keep no files: a WebDAV app, and the web app with its REST API.
 
 use crate::clock;
 use crate::files::Files;
+use crate::http::{HttpClient, encode};
+use crate::tree::{in_project, project};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use larder_core::{Error, ErrorKind, Result};
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use serde_json::{Value, json};
 
-pub struct Phone {
-    pub server: SocketAddr,
-    pub token: String,
+/// How the phones reach the server.
+#[derive(Clone, Copy)]
+pub enum Protocol {
+    WebDav,
+    Rest,
 }
 
-impl Phone {
+pub struct DavApp(pub HttpClient);
+
+impl DavApp {
     fn request(&self, method: &str, path: &str, to: Option<&str>, body: &[u8]) -> Result<()> {
         clock::tick();
-        let Self { server, token } = self;
-        let mut head = format!(
-            "{method} {} HTTP/1.1\r\nHost: {server}\r\nAuthorization: Bearer {token}\r\n\
-             Connection: close\r\nContent-Length: {}\r\n",
-            url(path),
-            body.len()
-        );
-        if let Some(to) = to {
-            head += &format!("Destination: {}\r\n", url(to));
+        let headers = match to {
+            Some(to) => format!("Destination: /dav/{}\r\n", encode(to)),
+            None => String::new(),
+        };
+        let url = format!("/dav/{path}");
+        let response = self.0.request(method, &url, &headers, body)?;
+        match response.status {
+            201 | 204 => Ok(()),
+            507 => Err(Error::new(ErrorKind::QuotaExceeded, response.body)),
+            _ => Err(Error::invalid(format!("{response:?}"))),
         }
-
-        let response = self.exchange(&[head.as_bytes(), b"\r\n", body].concat());
-        let response = response.map_err(|e| Error::io("send a request", e))?;
-        match response.split(' ').nth(1) {
-            Some("201" | "204") => Ok(()),
-            Some("507") => Err(Error::new(ErrorKind::QuotaExceeded, response)),
-            _ => Err(Error::invalid(response)),
-        }
-    }
-
-    fn exchange(&self, request: &[u8]) -> io::Result<String> {
-        let mut stream = TcpStream::connect(self.server)?;
-        stream.write_all(request)?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok(response)
     }
 }
 
-fn url(path: &str) -> String {
-    format!("/dav/{}", path.replace(' ', "%20"))
-}
-
-impl Files for Phone {
+impl Files for DavApp {
     fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
         self.request("PUT", path, None, bytes)
     }
@@ -66,5 +54,53 @@ impl Files for Phone {
 
     fn remove(&mut self, path: &str) -> Result<()> {
         self.request("DELETE", path, None, b"")
+    }
+}
+
+pub struct WebApp(pub HttpClient);
+
+impl WebApp {
+    fn change(&self, path: &str, mut change: Value) -> Result<()> {
+        clock::tick();
+        change["path"] = in_project(path).to_text().into();
+        let url = format!("/api/projects/{}/changes", project(path));
+        let response = self.0.post(&url, &json!({ "deltas": [change] }))?;
+        match response.json()["results"][0]["status"].as_u64() {
+            Some(200..300) => Ok(()),
+            _ => Err(Error::invalid(format!("{response:?}"))),
+        }
+    }
+
+    fn move_or_copy(&self, op: &str, from: &str, to: &str) -> Result<()> {
+        let mut change =
+            json!({ "op": op, "to": in_project(to).to_text(), "on_conflict": "replace" });
+        if project(from) != project(to) {
+            change["to_project"] = project(to).into();
+        }
+        self.change(from, change)
+    }
+}
+
+impl Files for WebApp {
+    fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
+        let content = BASE64_STANDARD.encode(bytes);
+        let change = json!({ "op": "add", "content": content, "on_conflict": "replace" });
+        self.change(path, change)
+    }
+
+    fn make_folder(&mut self, path: &str) -> Result<()> {
+        self.change(path, json!({ "op": "mkdir" }))
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<()> {
+        self.move_or_copy("rename", from, to)
+    }
+
+    fn copy(&mut self, from: &str, to: &str) -> Result<()> {
+        self.move_or_copy("copy", from, to)
+    }
+
+    fn remove(&mut self, path: &str) -> Result<()> {
+        self.change(path, json!({ "op": "delete" }))
     }
 }

@@ -4,18 +4,21 @@
 use crate::clock::{self, random};
 use crate::disk::{SEGMENT_BYTES, copy_directory, open_store};
 use crate::operation::{Client, User};
-use crate::tree::{Content, Tree, file_name, in_project, parent, project};
+use crate::tree::{Content, Fact, Facts, Tree, file_name, in_project, parent, project};
 use larder_api_common::{Api, ApiSettings};
 use larder_bandwidth::limit_table::LimitTable;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::{ApiClient, Credentials, HttpOrigin, TrustAnchor};
-use larder_core::{ChunkId, ErrorKind, Name, NodeId, Result, Role, Timestamp};
+use larder_core::{ChunkId, ErrorKind, Name, Node, NodeId, Result, Role, Timestamp};
 use larder_daemon::config::Config;
 use larder_daemon::config::options::GlobalOptions;
 use larder_dav::{DavService, DavSettings};
 use larder_device_api::DeviceApi;
+use larder_device_proto::NewPlace;
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{Actor, CommitEvent, Drive, Frontend, Subscription, Thinning, WriteTarget};
+use larder_drive::{
+    Actor, CommitEvent, Drive, Frontend, Subscription, Thinning, WriteTarget, is_purged,
+};
 use larder_rest_api::{Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::{FILES_PER_USER, RateLimiter};
@@ -24,8 +27,8 @@ use larder_server::listener::HttpListener;
 use larder_server::router::HttpService;
 use larder_server::shares::Shares;
 use larder_services::{
-    Caller, NewShare, NewToken, ProjectAction, ProjectChange, ProjectHandle, ProjectSplit,
-    Services, ServicesDeps, ServicesSettings,
+    Caller, NewProject, NewShare, NewToken, ProjectAction, ProjectChange, ProjectHandle,
+    ProjectSplit, ServerRole, Services, ServicesDeps, ServicesSettings, ShareKind,
 };
 use larder_store::ChunkStore;
 use larder_store::log::LogSettings;
@@ -43,14 +46,14 @@ pub struct Server {
     pub projects: BTreeMap<String, ProjectHandle>,
     /// Lets time pass after each commit in a project, as it does between real commits.
     tickers: BTreeMap<String, Subscription>,
-    services: Arc<Services>,
+    pub services: Arc<Services>,
     maintenance: Maintenance,
     data: PathBuf,
     runtime: Option<Runtime>,
     stop: watch::Sender<bool>,
 }
 
-fn caller(user: User) -> Caller {
+pub fn caller(user: User) -> Caller {
     Caller::operator(user.name())
 }
 
@@ -122,6 +125,15 @@ impl Server {
             self.projects.insert(info.name, handle);
         }
         Ok(())
+    }
+
+    /// Returns the projects that the server lets `user` open.
+    pub fn projects_of(&self, user: User) -> impl Iterator<Item = (&String, &ProjectHandle)> {
+        self.projects.iter().filter(move |(_, handle)| {
+            let access = self.services.access();
+            let opened = access.open_project(&caller(user), &handle.id, ProjectAction::Read);
+            opened.is_ok()
+        })
     }
 
     pub fn url(&self) -> String {
@@ -215,8 +227,8 @@ impl Server {
         Ok(contents)
     }
 
-    /// Returns the content of each version of each node in a project.
-    fn versions(&self, project: &str) -> Result<BTreeMap<(NodeId, u64), Content>> {
+    /// Returns each version of each node in a project.
+    fn nodes(&self, project: &str) -> Result<Vec<Node>> {
         let catalog = self.drive(project).catalog();
         let mut ids = BTreeSet::new();
         catalog.for_each_past_change(Timestamp(0), &mut |change| {
@@ -224,14 +236,63 @@ impl Server {
             Ok(())
         })?;
 
-        let mut versions = BTreeMap::new();
+        let mut nodes = Vec::new();
         for id in ids {
-            let earlier = catalog.versions(id)?.into_iter().map(|old| old.node);
-            for node in earlier.chain(catalog.node(id)) {
-                versions.insert((id, node.version), Content::of_node(&node));
-            }
+            nodes.extend(catalog.versions(id)?.into_iter().map(|old| old.node));
+            nodes.extend(catalog.node(id));
+        }
+        Ok(nodes)
+    }
+
+    /// Returns the content of each version of each node in a project.
+    fn versions(&self, project: &str) -> Result<BTreeMap<(NodeId, u64), Content>> {
+        let mut versions = BTreeMap::new();
+        for node in self.nodes(project)? {
+            versions.insert((node.id, node.version), Content::of_node(&node));
         }
         Ok(versions)
+    }
+
+    /// Returns everything that the projects of `user` still hold, and what the server tells the
+    /// user about the places that their files have moved to.
+    pub fn readable_by(&self, user: User) -> Result<Facts> {
+        let member = Caller {
+            server_role: ServerRole::User,
+            ..caller(user)
+        };
+        let mut facts = Facts::new();
+        for (project, handle) in self.projects_of(user) {
+            let catalog = handle.drive.catalog();
+            let mut deleted = BTreeSet::new();
+            for node in self.nodes(project)? {
+                // A purged node waits for the next collection. The table checks that no request
+                // returns its content meanwhile.
+                if let Ok(newest) = catalog.node(node.id)
+                    && is_purged(catalog, &newest)?
+                {
+                    continue;
+                }
+
+                facts.extend(Fact::content(Content::of_node(&node)));
+                if let Some(name) = &node.name {
+                    facts.extend(Fact::names(&name.to_text()));
+                }
+                if node.nlink == 0 {
+                    deleted.insert(node.id);
+                }
+            }
+
+            for id in deleted {
+                let departure = self
+                    .services
+                    .moves()
+                    .departure(&member, &handle.drive, id)?;
+                if let Some(NewPlace::Named(address)) = departure.map(|own| own.place) {
+                    facts.extend(Fact::names(&address));
+                }
+            }
+        }
+        Ok(facts)
     }
 
     /// Returns true if the bytes are in the log, even if no file refers to them.
@@ -240,9 +301,10 @@ impl Server {
     }
 
     /// Creates a link, and returns its secret.
-    pub fn share(&self, path: &str) -> Result<String> {
+    pub fn share(&self, path: &str, kind: ShareKind) -> Result<String> {
         let share = NewShare {
             path: in_project(path).to_text(),
+            kind: Some(kind),
             ..NewShare::default()
         };
         let created = self
@@ -277,7 +339,19 @@ impl Server {
         Ok(tree)
     }
 
-    pub fn split(&mut self, path: &str, name: &str) -> Result<()> {
+    /// Creates a project whose only member is Anna.
+    pub fn create_project(&mut self, name: &str) -> Result<()> {
+        let project = NewProject {
+            name: name.to_owned(),
+            ..NewProject::default()
+        };
+        let projects = self.services.projects();
+        projects.add(&caller(User::Anna), project)?.commit()?;
+        self.open_projects()
+    }
+
+    /// Turns a folder into a project. `has_ben` says whether Ben is a member of the folder's project.
+    pub fn split(&mut self, path: &str, name: &str, has_ben: bool) -> Result<()> {
         let split = ProjectSplit {
             path: in_project(path).to_text(),
             name: Some(name.to_owned()),
@@ -285,6 +359,10 @@ impl Server {
         let id = self
             .services
             .split_project(&caller(User::Anna), project(path), &split)?;
+
+        if !has_ben {
+            return self.open_projects();
+        }
 
         // Histories use the same paths for both users.
         let ben = caller(User::Ben);

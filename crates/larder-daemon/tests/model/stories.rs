@@ -1431,11 +1431,12 @@ fn a_pin_gets_a_newer_version_that_arrived_while_its_folder_was_paused() {
 
 #[test]
 fn an_undo_can_be_undone_after_its_file_has_been_to_another_project() {
+    // Ben has written one of the versions, so they all stay in `home` during the move.
     let (file, away) = ("home/x.txt", in_split(0, "b/x.txt"));
     let history = tell_from_start([
         Operation::Server(Command::Split("home/a".into())),
-        save(Client::Phone(Anna), file, SaveStyle::InPlace),
-        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
+        save(Client::Phone(Ben), file, SaveStyle::InPlace),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 1)),
         Operation::Server(Command::Move(file.into(), away.clone())),
         Operation::Server(Command::Move(away, file.into())),
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 2)),
@@ -1443,4 +1444,43 @@ fn an_undo_can_be_undone_after_its_file_has_been_to_another_project() {
 
     let tree = history.outcome.expect("no invariant is violated");
     assert_eq!(tree.files[file], Content::Written(FIRST_STEP + 1));
+}
+
+#[test]
+fn a_link_comes_back_with_a_folder_that_is_restored_into_a_new_parent() {
+    replay([
+        Operation::Server(Command::Share("home/a/b".into())),
+        delete(Client::Phone(Ben), "home/a"),
+        save(Client::Phone(Ben), "home/z.txt", SaveStyle::InPlace),
+        move_to(Client::Phone(Anna), "home/z.txt", "home/a/y.txt"),
+        Operation::Server(Command::Undelete("home/a/b".into())),
+    ]);
+}
+
+#[test]
+fn a_late_move_through_a_deleted_folder_may_end_its_link_before_a_restore() {
+    replay([
+        sync(Ben),
+        rename(Ben, "home/a/x.txt", "home/a/b/z.txt"),
+        delete(Client::Laptop(Ben), "home/a/b"),
+        Operation::Server(Command::Share("home/a/b".into())),
+        delete(Client::Phone(Ben), "home/a/b"),
+        sync(Ben),
+        Operation::Server(Command::Undelete("home/a/b".into())),
+    ]);
+}
+
+#[test]
+fn a_late_move_through_a_deleted_folder_may_end_its_link_before_an_undo() {
+    replay([
+        sync(Anna),
+        rename(Anna, "home/a", "home/c"),
+        sync(Anna),
+        rename(Anna, "home/x.txt", "home/c/x.txt"),
+        Operation::Server(Command::Share("home/c".into())),
+        delete(Client::Phone(Anna), "home/c"),
+        delete(Client::Laptop(Anna), "home/c"),
+        sync(Anna),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 5)),
+    ]);
 }

@@ -97,6 +97,31 @@ impl fmt::Debug for Content {
     }
 }
 
+/// Something that a reader can learn.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fact {
+    Content(Content),
+    /// The start of a name, without what editors and conflicts append to it.
+    Name(String),
+}
+
+pub type Facts = BTreeSet<Fact>;
+
+impl Fact {
+    /// Returns `None` unless a user has written the content.
+    pub fn content(content: Content) -> Option<Self> {
+        matches!(content, Content::Written(_)).then_some(Self::Content(content))
+    }
+
+    /// Returns the names in `path`, except for those that the product makes up.
+    pub fn names(path: &str) -> impl Iterator<Item = Self> {
+        path.split('/')
+            .filter_map(|name| name.split(['.', ' ']).next())
+            .filter(|start| !["", "Recovered"].contains(start))
+            .map(|start| Self::Name(start.to_owned()))
+    }
+}
+
 /// A project, and the node of a folder in that project.
 pub type FolderId = (String, NodeId);
 
@@ -224,6 +249,18 @@ impl Tree {
     pub fn files_in(&self, root: &str) -> impl Iterator<Item = (&str, Content)> {
         let files = self.files.iter().map(|(path, content)| (&**path, *content));
         files.filter(move |(path, _)| is_within(path, root))
+    }
+
+    /// Returns the contents at or below `root`, and the names below it.
+    pub fn facts_in(&self, root: &str) -> Facts {
+        let mut facts = Facts::new();
+        for path in self.files.keys().chain(self.folders.keys()) {
+            if is_within(path, root) {
+                facts.extend(Fact::names(&path[root.len()..]));
+                facts.extend(self.files.get(path).and_then(|own| Fact::content(*own)));
+            }
+        }
+        facts
     }
 
     pub fn contents(&self) -> BTreeSet<Content> {

@@ -1,14 +1,15 @@
-//! Which contents a link may serve.
+//! Which contents and names a link may serve.
 //!
 //! A link to a file may serve the versions of its *document*: the contents that users have saved
 //! over each other. A link to a folder may serve the documents that a user has seen in that folder
 //! before the link served them, including those that a laptop has put there but not sent yet.
-//! An undo or a restore may add only what users have seen in that folder earlier.
+//! An undo or a restore may add only what users have seen in that folder earlier. Having the name
+//! of a shared folder does not make another folder shared.
 
 use super::{Checked, Excuse, Invariant};
 use crate::clock;
 use crate::operation::{Client, Edit};
-use crate::tree::{Content, FolderId, Tree, file_name, is_within, moved, parent};
+use crate::tree::{Content, Fact, Facts, FolderId, Tree, file_name, is_within, moved, parent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const SAVE_WINDOW: Duration = Duration::from_secs(60);
 struct Link {
     /// The path at which the link was created.
     path: String,
-    contents: BTreeSet<Content>,
+    /// What users have seen in the shared file or folder.
+    chosen: Facts,
     /// The shared folder and its subfolders. Empty for a link to a file.
     folders: BTreeSet<FolderId>,
     /// The files that the link has served.
@@ -47,7 +49,9 @@ pub enum Comeback<'a> {
 /// A name that a client has recently taken away from a file.
 struct Vacated {
     client: Client,
-    name: String,
+    path: String,
+    /// The folder that had the name, unless it is new.
+    folder: Option<FolderId>,
     content: Content,
     /// `None` until a synced folder is scanned, because a scan cannot tell when a change was made.
     at: Option<Duration>,
@@ -58,6 +62,14 @@ struct Vacated {
     successors: Vec<Content>,
 }
 
+impl Vacated {
+    /// Returns true if `path` in `view` is the same name in the same folder.
+    fn is_at(&self, path: &str, view: &Tree) -> bool {
+        let is_same_folder = self.folder.is_some() && view.folders[parent(path)] == self.folder;
+        path == self.path || (is_same_folder && file_name(path) == file_name(&self.path))
+    }
+}
+
 #[derive(Default)]
 pub struct Links {
     /// The links by secret.
@@ -66,8 +78,6 @@ pub struct Links {
     /// representative.
     documents: BTreeMap<Content, Content>,
     vacated: Vec<Vacated>,
-    /// The folders that each client has moved away since it last sent everything.
-    moved_folders: BTreeSet<(Client, Option<FolderId>)>,
     /// The files that each laptop has put into or below a folder, and may not have sent yet. They
     /// arrive there even if the laptop no longer shows them.
     unsent: BTreeSet<(Client, FolderId, Content)>,
@@ -82,10 +92,20 @@ impl Links {
         self.links.keys().cloned().collect()
     }
 
+    /// Returns the path at which a link was created.
+    pub fn path(&self, secret: &str) -> &str {
+        &self.links[secret].path
+    }
+
+    /// Returns true if a link may show what is put into one of `folders`.
+    pub fn may_show<'a>(&self, mut folders: impl Iterator<Item = &'a FolderId>) -> bool {
+        folders.any(|id| self.links.values().any(|link| link.folders.contains(id)))
+    }
+
     pub fn created(&mut self, secret: String, path: &str, server: &Tree) {
         let mut link = Link {
             path: path.to_owned(),
-            contents: server.files_in(path).map(|(_, content)| content).collect(),
+            chosen: server.facts_in(path),
             folders: server
                 .folders
                 .iter()
@@ -97,7 +117,7 @@ impl Links {
 
         for (_, folder, content) in &self.unsent {
             if link.folders.contains(folder) {
-                link.contents.insert(*content);
+                link.chosen.extend(Fact::content(*content));
             }
         }
         self.links.insert(secret, link);
@@ -120,6 +140,16 @@ impl Links {
         content
     }
 
+    /// Returns all versions of the document that `content` belongs to.
+    pub fn versions(&self, content: Content) -> Vec<Content> {
+        let document = self.document(content);
+        let others = self.documents.keys().copied();
+        others
+            .filter(|own| self.document(*own) == document)
+            .chain([document])
+            .collect()
+    }
+
     /// Records that a user has put `new` in the place of `old`.
     pub fn replaced(&mut self, old: Content, new: Content) {
         let (old, new) = (self.document(old), self.document(new));
@@ -140,7 +170,8 @@ impl Links {
                 let is_scanned = matches!(client, Client::Folder(_));
                 self.vacated.push(Vacated {
                     client,
-                    name: file_name(path).to_owned(),
+                    path: path.clone(),
+                    folder: before.folders[parent(path)].clone(),
                     content: *content,
                     at: if is_scanned { None } else { Some(now) },
                     aside: Some(path.clone()),
@@ -153,7 +184,7 @@ impl Links {
         let mut saves = Vec::new();
         for old in self.vacated.iter_mut().filter(|old| old.client == client) {
             for (path, content) in &after.files {
-                if file_name(path) == old.name && before.files.get(path) != Some(content) {
+                if old.is_at(path, after) && before.files.get(path) != Some(content) {
                     old.successors.push(*content);
                 }
             }
@@ -182,15 +213,8 @@ impl Links {
             self.wrote_unsent(client, *content, after.folders_above(to));
         }
 
-        match edit {
-            Edit::Move(from, _) if before.folders.contains_key(from) => {
-                self.moved_folders
-                    .insert((client, before.folders[from].clone()));
-            }
-            Edit::Copy(from, _) => {
-                self.copied.insert(before.files[from]);
-            }
-            _ => {}
+        if let Edit::Copy(from, _) = edit {
+            self.copied.insert(before.files[from]);
         }
     }
 
@@ -206,8 +230,8 @@ impl Links {
         }
     }
 
-    /// Records a sync that took the server from `before` to `after`.
-    pub fn synced(&mut self, before: &Tree, after: &Tree) {
+    /// Records a sync of `client` that took the server from `before` to `after`.
+    pub fn synced(&mut self, client: Client, before: &Tree, after: &Tree) {
         // One commit may move a folder and delete files in it. Those files were in both paths.
         for (from, id) in &before.folders {
             let mut folders = after.folders.iter();
@@ -223,9 +247,12 @@ impl Links {
         }
 
         for link in self.links.values_mut() {
-            let revived = link
-                .root
-                .take_if(|(_, id)| !before.has_folder(id) && after.has_folder(id));
+            // One sync can bring a folder back for a late change, and then delete it again.
+            let revived = link.root.take_if(|(_, id)| {
+                let mut unsent = self.unsent.iter();
+                let has_late_change = unsent.any(|(owner, own, _)| *owner == client && own == id);
+                !before.has_folder(id) && (after.has_folder(id) || has_late_change)
+            });
             if let Some((path, _)) = revived {
                 Invariant::FolderLinksComeBack.excuse(Excuse::Revived, &path, None);
             }
@@ -263,14 +290,18 @@ impl Links {
     pub fn all_sent(&mut self, client: Client, open: Option<Content>) {
         self.unsent
             .retain(|(owner, _, content)| *owner != client || Some(*content) == open);
-        self.moved_folders.retain(|(mover, _)| *mover != client);
+        self.scanned(client);
+    }
+
+    /// Records that `client` has seen which of its files are missing.
+    pub fn scanned(&mut self, client: Client) {
         for old in self.vacated.iter_mut().filter(|old| old.client == client) {
             old.at.get_or_insert(clock::elapsed());
         }
     }
 
-    /// Shares what `client` shows inside shared folders.
-    pub fn observe(&mut self, client: Client, view: &Tree, server: &Tree, starts_over: bool) {
+    /// Shares what a client shows inside shared folders.
+    pub fn observe(&mut self, view: &Tree) {
         let files = view
             .files
             .iter()
@@ -284,26 +315,11 @@ impl Links {
 
         for link in self.links.values_mut() {
             for (path, id) in &view.folders {
-                let is_shared =
-                    |id: &Option<FolderId>| id.as_ref().is_some_and(|id| link.folders.contains(id));
-
-                // A new folder is merged with the server's folder of the same name, unless the
-                // client has moved that folder away to make room.
-                let name = file_name(path);
-                let is_new = !server.folders.values().any(|known| known == id);
-                let is_merged = is_new
-                    && server.folders.iter().any(|(path, id)| {
-                        let is_moved = self.moved_folders.contains(&(client, id.clone()));
-                        file_name(path) == name && is_shared(id) && !is_moved
-                    });
-                // A user who starts over asks for all folders to be matched by path.
-                let is_matched = starts_over && server.folders.get(path).is_some_and(is_shared);
-                if !is_shared(id) && !is_merged && !is_matched {
+                if id.as_ref().is_none_or(|id| !link.folders.contains(id)) {
                     continue;
                 }
 
-                link.contents
-                    .extend(view.files_in(path).map(|(_, content)| content));
+                link.chosen.extend(view.facts_in(path));
                 let below = view
                     .folders
                     .iter()
@@ -328,8 +344,8 @@ impl Links {
         }
     }
 
-    /// Returns the contents that `comeback` may put into the folder of `link`.
-    fn returning(&self, link: &Link, comeback: Comeback<'_>) -> Vec<Content> {
+    /// Returns the items that `comeback` may put into the folder of `link`.
+    fn returning(&self, link: &Link, comeback: Comeback<'_>) -> BTreeSet<Item> {
         let mut pending = Vec::new();
         for (folder, path, item) in &self.seen {
             let was_inside = folder.as_ref().is_some_and(|id| link.folders.contains(id));
@@ -347,46 +363,52 @@ impl Links {
         }
 
         // A folder brings its own items along.
-        let mut contents = Vec::new();
-        let mut visited = BTreeSet::new();
+        let mut items = BTreeSet::new();
         while let Some(item) = pending.pop() {
-            match item {
-                Item::File(content) => contents.push(*content),
-                Item::Folder(id) if !visited.contains(id) => {
-                    visited.insert(id);
-                    let inside = self
-                        .seen
-                        .iter()
-                        .filter(|(own, ..)| own.as_ref() == Some(id));
-                    pending.extend(inside.map(|(_, _, item)| item));
-                }
-                Item::Folder(_) => {}
+            let is_new = items.insert(item.clone());
+            if is_new && let Item::Folder(id) = item {
+                let inside = self
+                    .seen
+                    .iter()
+                    .filter(|(own, ..)| own.as_ref() == Some(id));
+                pending.extend(inside.map(|(_, _, item)| item));
             }
         }
-        contents
+        items
     }
 
-    /// Checks what a visitor of a link gets.
-    pub fn check_visit(
-        &mut self,
-        secret: &str,
-        served: &Tree,
-        server: &Tree,
-        comeback: Comeback<'_>,
-    ) -> Checked {
+    /// Returns what users have chosen to let the guests of a link read.
+    pub fn chosen_for(&self, secret: &str, comeback: Comeback<'_>) -> Facts {
         let link = &self.links[secret];
-        let mut shared = self.returning(link, comeback);
-        shared.extend(&link.contents);
-        for (path, content) in &served.files {
-            let document = self.document(*content);
-            let is_shared = shared.iter().any(|own| self.document(*own) == document);
-            if let Content::Written(_) = content {
-                Invariant::LinksServeOnlyWhatWasShared.check(is_shared, || {
-                    format!("the link to {} serves {content:?} at {path}", link.path)
-                })?;
+        let mut items = self.returning(link, comeback);
+        items.extend(link.folders.iter().cloned().map(Item::Folder));
+        for fact in &link.chosen {
+            if let Fact::Content(content) = fact {
+                items.insert(Item::File(*content));
             }
         }
 
+        let mut chosen = link.chosen.clone();
+        for item in items.clone() {
+            if let Item::File(content) = item {
+                for version in self.versions(content) {
+                    items.insert(Item::File(version));
+                    chosen.extend(Fact::content(version));
+                }
+            }
+        }
+
+        // After a conflict, an item can have the name that any of its users gave it.
+        for (_, path, item) in &self.seen {
+            if items.contains(item) {
+                chosen.extend(Fact::names(file_name(path)));
+            }
+        }
+        chosen
+    }
+
+    /// Records what a guest has got from a link, once that has been checked.
+    pub fn visited(&mut self, secret: &str, served: &Tree, server: &Tree) {
         self.copied.extend(
             server
                 .files
@@ -403,7 +425,6 @@ impl Links {
         if let Some((path, Some(id))) = served.folders.first_key_value() {
             link.root = Some((path.clone(), id.clone()));
         }
-        Ok(())
     }
 
     /// Checks a link after an undo or a restore took the server from `before` to `after`.

@@ -4,11 +4,15 @@
 //! builds on the server's files only after it has checked the step that changed them.
 
 mod links;
+mod members;
+mod private;
 mod quotas;
 mod tally;
 mod work;
 
 pub use links::{Comeback, Links};
+pub use members::Members;
+pub use private::Reader;
 pub use quotas::Quotas;
 pub use tally::{Excuse, Excused, Tally};
 pub use work::Work;
@@ -40,11 +44,12 @@ invariants! {
     RequestsDoWhatTheySay,
     /// If nobody else has changed anything, a sync gives the server exactly the device's files.
     UncontestedChangesArrive,
-    LinksServeOnlyWhatWasShared,
+    /// Nobody can read a content or a name unless a user who was allowed to has chosen that
+    /// audience.
+    Private,
     /// A file that an undo or a restore brings back has its link.
     LinksComeBack,
     FolderLinksComeBack,
-    ExcludedFilesStayLocal,
     UndoKeepsOthersWork,
     RestoreReturnsThePast,
     /// An undo or a restore right after a change brings back every file.

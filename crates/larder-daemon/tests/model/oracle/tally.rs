@@ -18,6 +18,8 @@ thread_local! {
 pub enum Excuse {
     /// The content was deleted, and then its project was purged.
     Purged,
+    /// The content's author has moved its file to another project, which takes the versions along.
+    TakenAlong,
     /// The content was replaced by its own author, and then its history was thinned.
     Thinned,
     /// The content, or the change to it, is newer than the backup that replaced it.
@@ -48,6 +50,13 @@ pub enum Excuse {
     Revived,
     /// Several files have had the content or the path, so the oracle cannot tell which is back.
     Ambiguous,
+}
+
+impl Excuse {
+    /// Returns true if the history no longer shows that the file has existed.
+    pub fn leaves_no_trace(self) -> bool {
+        matches!(self, Self::Purged | Self::TakenAlong)
+    }
 }
 
 /// One use of an excuse.

@@ -358,6 +358,16 @@ impl Work {
         }
     }
 
+    /// Records that a move to another project may have taken `content` out of the history.
+    pub fn took_along(&mut self, project: &str, content: Content) {
+        self.erased
+            .insert((project.to_owned(), content), Excuse::TakenAlong);
+    }
+
+    pub fn may_have_left(&self, project: &str, content: Content) -> bool {
+        self.erased.get(&(project.to_owned(), content)) == Some(&Excuse::TakenAlong)
+    }
+
     /// Checks that a version with `content` may be thinned, and records that it was.
     pub fn thinned(&mut self, project: &str, content: Content) -> Checked {
         let is_superseded = self.superseded.contains(&content);

@@ -45,6 +45,7 @@ impl World {
         self.moves.retain(|step, _| *step < backup.step);
         self.quotas.limits = backup.limits;
         self.links.server_restored(&backup.links);
+        self.members.server_restored();
         let mut lost = BTreeSet::new();
         for (_, (_, tree)) in self.past.range_mut(backup.step..) {
             tree.files
@@ -134,9 +135,10 @@ impl World {
         self.work.discarded(client, clock::elapsed());
         let contents = self.folders[&user].tree().contents();
         self.secrets
-            .retain(|secret, owner| *owner != user || contents.contains(secret));
+            .retain(|content, secret| secret.owner != user || contents.contains(content));
         for content in contents {
             self.work.may_send(client, content);
+            self.members.may_upload("home", content);
         }
         self.observe_shared_folders();
         Ok(before != self.views[&client])

@@ -9,6 +9,7 @@ use crate::server::{actor, listen};
 use crate::tree::{Content, FILE_BYTES, FolderId, Tree, in_project, is_within, parent, project};
 use larder_core::{ErrorCode, ErrorKind, MINUTE_NS, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
+use larder_services::ShareKind;
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
@@ -17,10 +18,23 @@ impl World {
         let before = self.tree.clone();
         let mut comeback = Comeback::Nothing;
         let had_effect = match command {
+            Command::CreateOwnProject => {
+                let name = format!("project{number}");
+                self.server.create_project(&name)?;
+                self.members.created_own_project(&name);
+                self.look_at(ADMIN)?;
+                check_files(&self.tree, &before.files)?;
+                true
+            }
             Command::Split(path) if before.has_path(path) => {
                 let name = format!("project{number}");
-                self.server.split(path, &name)?;
+                let has_ben = self.members.has(project(path), User::Ben);
+                self.server.split(path, &name, has_ben)?;
+                if !has_ben {
+                    self.members.created_own_project(&name);
+                }
                 self.check_move(path, &name, &before)?;
+                self.note_taking_back(User::Anna, path, &name, &before);
                 if let Some(&limit) = self.quotas.limits.get(project(path)) {
                     self.quotas.limits.insert(name, limit);
                 }
@@ -60,7 +74,7 @@ impl World {
         };
 
         // The check comes first, so that a command cannot make its own result look shared.
-        self.check_leaks(comeback)?;
+        self.check_privacy(comeback)?;
         self.observe_shared_folders();
         Ok(had_effect)
     }
@@ -70,13 +84,12 @@ impl World {
         let tree = &self.tree;
         match command {
             Command::Share(path) if tree.has_path(path) => {
-                self.links.created(self.server.share(path)?, path, tree);
+                let secret = self.server.share(path, ShareKind::Read)?;
+                self.links.created(secret, path, tree);
                 // A laptop's rules may hide a file that its user has already put into the folder.
-                for (user, laptop) in &self.laptops {
+                for laptop in self.laptops.values() {
                     if laptop.hides_anything() {
-                        let view = laptop.unfiltered_tree()?;
-                        self.links
-                            .observe(Client::Laptop(*user), &view, tree, false);
+                        self.links.observe(&laptop.unfiltered_tree()?);
                     }
                 }
                 Ok(true)
@@ -240,6 +253,9 @@ impl World {
             return Some(Excuse::Purged);
         }
         let content = past.files.get(path);
+        if content.is_some_and(|content| self.work.may_have_left(project(path), *content)) {
+            return Some(Excuse::TakenAlong);
+        }
         if content.is_some_and(|content| self.work.is_thinned(project(path), *content)) {
             return Some(Excuse::Thinned);
         }
@@ -277,8 +293,8 @@ impl World {
             let found = self.tree.files.get(file);
             let is_back = found == Some(&content);
             match self.restore_excuse(path, file, step) {
-                // The server has forgotten a purged file, but must report any other that it skips.
-                Some(excuse) if !is_back && (excuse == Excuse::Purged || !claims_success) => {
+                // The server must report each file that it skips, unless it has forgotten the file.
+                Some(excuse) if !is_back && (excuse.leaves_no_trace() || !claims_success) => {
                     invariant.excuse(excuse, file, content)
                 }
                 _ => invariant.check(is_back, || {
@@ -378,6 +394,7 @@ impl World {
         for (path, content) in &before.files {
             if self.tree.files.get(path) != Some(content) {
                 self.work.reverted(*content);
+                self.members.scatter([*content]);
             }
             if self.tree.count(*content) < before.count(*content) {
                 self.work.removed(ADMIN, *content, path);
@@ -386,6 +403,7 @@ impl World {
         for (path, content) in &self.tree.files {
             if before.files.get(path) != Some(content) {
                 self.work.authored(ADMIN, *content);
+                self.members.scatter([*content]);
             }
             if !before.has_path(path) {
                 let mut past = self.past.values().rev();

@@ -59,7 +59,12 @@ impl World {
             return self.move_on_server(client, from, to);
         }
 
+        // Even a copy that fails may have written some of the files.
         let outcome = self.copy_tree(user, from, to, before);
+        self.members.transferred(from, to, before);
+        self.note_departure(user, from, to, before);
+        self.members
+            .scatter(before.files_in(from).map(|(_, own)| own));
         let attempt = Attempt {
             source: from,
             target: to,
@@ -112,6 +117,7 @@ impl World {
             }
         }
         self.work.edited(client, before, &edit, Content::Empty);
+        self.note_audience(client, before, &edit, Content::Empty);
         self.links
             .edited(client, &edit, before, &self.views[&client]);
         Ok(true)
@@ -157,6 +163,9 @@ impl World {
                 })?;
             }
             self.work.may_send(client, *content);
+            if user == User::Anna || self.laptops[&user].device.is_cached(*content) {
+                self.members.may_upload(target, *content);
+            }
         }
 
         // To the oracle, the entry moves in from a path that no tree has.

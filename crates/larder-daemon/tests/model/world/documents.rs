@@ -90,6 +90,8 @@ impl World {
                 format!("{client} opened {content:?}, but read {found:?}")
             })?;
         }
+        self.members.wrote(user, &path, new);
+        self.members.scatter([content]);
         if !self.check_change(client, &Attempt::at(&path, &[new]), outcome.map(drop))? {
             return Ok(false);
         }

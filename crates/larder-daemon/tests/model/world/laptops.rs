@@ -106,6 +106,7 @@ impl World {
             {
                 let recorded = laptop.record(path, content);
                 self.work.may_send(client, Content::Empty);
+                self.members.wrote(user, path, content);
                 if !self.check_change(client, &Attempt::at(path, &[content]), recorded)? {
                     return Ok(false);
                 }

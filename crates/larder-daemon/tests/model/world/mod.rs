@@ -8,25 +8,29 @@ mod documents;
 mod errors;
 mod laptops;
 mod moves;
+mod privacy;
 mod uncontested;
 
 use crate::clock;
 use crate::files::Files;
 use crate::folder::{Folder, IGNORE_FILE, IGNORE_PATTERN, is_secret};
+use crate::http::HttpClient;
 use crate::laptop::Laptop;
 use crate::operation::{Client, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
 use crate::oracle::{
-    Checked, Comeback, Excuse, Invariant, Links, Quotas, Work, check_agreement, check_files,
+    Checked, Comeback, Excuse, Invariant, Links, Members, Quotas, Work, check_agreement,
+    check_files,
 };
-use crate::phone::Phone;
+use crate::phone::{DavApp, Protocol, WebApp};
 use crate::server::{Server, listen};
-use crate::tree::{Content, FolderId, Tree, is_within, moved, parent, project};
+use crate::tree::{Content, FolderId, Tree, file_name, is_within, moved, parent, project};
 use backups::Backup;
 use documents::Document;
 use errors::Attempt;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use moves::MovedFolder;
 use parking_lot::MutexGuard;
+use privacy::Secret;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -58,7 +62,8 @@ pub struct Held {
 pub struct World {
     laptops: BTreeMap<User, Laptop>,
     folders: BTreeMap<User, Folder>,
-    server: Server,
+    pub server: Server,
+    pub protocol: Protocol,
     socket: TcpListener,
     tokens: BTreeMap<Client, String>,
     backup: Option<Backup>,
@@ -72,10 +77,10 @@ pub struct World {
     views: BTreeMap<Client, Tree>,
 
     work: Work,
-    links: Links,
+    pub links: Links,
+    members: Members,
     quotas: Quotas,
-    /// The excluded files that their owners have done nothing to publish.
-    secrets: BTreeMap<Content, User>,
+    secrets: BTreeMap<Content, Secret>,
     /// The contents that went into a laptop's trash before the laptop had sent them.
     unsent_trash: BTreeSet<(User, Content)>,
     /// The laptops that had unsent changes when they were revoked.
@@ -108,21 +113,24 @@ impl World {
         let server = Server::start(directory.path().join("server"), &socket)?;
 
         let mut work = Work::default();
+        let mut members = Members::default();
         for ((user, path), number) in FIRST_FILES.into_iter().zip(1..) {
             clock::tick();
             server.add_file(user, path, Content::Written(number))?;
             work.wrote(Client::Phone(user), path, Content::Written(number));
+            members.wrote(user, path, Content::Written(number));
         }
         let tree = server.tree()?;
         work.observe_server(&tree);
         let mut links = Links::default();
-        links.observe(ADMIN, &tree, &tree, false);
+        links.observe(&tree);
         clock::advance(Duration::from_secs(3600));
 
         Ok(Self {
             laptops: BTreeMap::new(),
             folders: BTreeMap::new(),
             server,
+            protocol: Protocol::WebDav,
             socket,
             tokens: BTreeMap::new(),
             backup: None,
@@ -132,6 +140,7 @@ impl World {
             views: BTreeMap::new(),
             work,
             links,
+            members,
             quotas: Quotas::default(),
             secrets: BTreeMap::new(),
             unsent_trash: BTreeSet::new(),
@@ -200,6 +209,7 @@ impl World {
                 self.sync(*client)?;
                 Ok(before.0 != self.tree || before.1.as_ref() != self.view(*client))
             }
+            Operation::ScanOffline(user) => self.scan_offline(*user),
             Operation::Ignore(client, is_listed) => self.write_ignore_file(*client, *is_listed),
             Operation::Secret(user, path) => self.write_secret(*user, path, step.content()),
             Operation::Open(client, path) => self.open_document(*client, path),
@@ -241,10 +251,16 @@ impl World {
         change: impl FnOnce(&mut dyn Files) -> Result<()>,
     ) -> Checked<bool> {
         let outcome = match client {
-            Client::Phone(_) => change(&mut Phone {
-                token: self.token(client)?,
-                server: self.server.address,
-            }),
+            Client::Phone(_) => {
+                let http = HttpClient {
+                    server: self.server.address,
+                    token: Some(self.token(client)?),
+                };
+                match self.protocol {
+                    Protocol::WebDav => change(&mut DavApp(http)),
+                    Protocol::Rest => change(&mut WebApp(http)),
+                }
+            }
             Client::Laptop(user) => change(self.laptop_mut(user).replica(attempt.target)),
             Client::Folder(user) => change(self.folders.get_mut(&user).expect("the folder exists")),
         };
@@ -312,6 +328,7 @@ impl World {
             .open_content(client)
             .is_some_and(|open| before.files.get(path) == Some(&open));
         if !edit.is_possible(&before)
+            || !self.members.has(project(path), client.user())
             || (is_open && matches!(edit, Edit::Save(..) | Edit::Copy(..)))
         {
             return Ok(false);
@@ -364,11 +381,16 @@ impl World {
         }
         self.inform_phones();
 
+        self.note_audience(client, &before, edit, content);
+        if !is_done {
+            self.members.scatter(before.files.get(path).copied());
+        }
+
         let after = self.view(client).expect("the client exists").clone();
         self.links.edited(client, edit, &before, &after);
         self.observe_shared_folders();
         if let Client::Phone(_) = client {
-            self.check_leaks(Comeback::Nothing)?;
+            self.check_privacy(Comeback::Nothing)?;
         }
         Ok(is_done)
     }
@@ -411,7 +433,20 @@ impl World {
         }
 
         folder.write(path, &content.bytes())?;
-        self.secrets.insert(content, user);
+        self.members.wrote(user, path, content);
+        let name = file_name(path).to_owned();
+        self.secrets.insert(content, Secret { owner: user, name });
+        Ok(true)
+    }
+
+    fn scan_offline(&mut self, user: User) -> Checked<bool> {
+        let client = Client::Folder(user);
+        match self.folders.get_mut(&user) {
+            // A folder that has to start over stops before it looks at any file.
+            Some(folder) if !self.restored.contains(&client) => folder.scan_offline()?,
+            _ => return Ok(false),
+        }
+        self.links.scanned(client);
         Ok(true)
     }
 
@@ -513,7 +548,7 @@ impl World {
         }
         self.work.merge_copies(client, &before);
         self.work.contacted_server(client);
-        self.links.synced(&before, &self.tree);
+        self.links.synced(client, &before, &self.tree);
         if matches!(client, Client::Folder(_)) && self.restored.contains(&client) {
             self.links.uploaded_backup(&before, &self.tree);
         }
@@ -549,7 +584,7 @@ impl World {
         }
         self.work
             .check_push(client, &before, &self.tree, &self.links)?;
-        self.check_leaks(Comeback::Nothing)?;
+        self.check_privacy(Comeback::Nothing)?;
 
         // This comes after the check, so that a sync cannot make its own result look shared.
         self.observe_shared_folders();
@@ -559,29 +594,11 @@ impl World {
     fn observe_shared_folders(&mut self) {
         // One client may have moved a folder into which another client has put a file.
         for _ in 0..2 {
-            self.links.observe(ADMIN, &self.tree, &self.tree, false);
-            for (client, view) in &self.views {
-                let starts_over =
-                    matches!(client, Client::Folder(_)) && self.restored.contains(client);
-                self.links.observe(*client, view, &self.tree, starts_over);
+            self.links.observe(&self.tree);
+            for view in self.views.values() {
+                self.links.observe(view);
             }
         }
-    }
-
-    fn check_leaks(&mut self, comeback: Comeback<'_>) -> Checked {
-        for (content, user) in &self.secrets {
-            Invariant::ExcludedFilesStayLocal.check(!self.server.has_received(*content), || {
-                format!("the server has {user:?}'s excluded file {content:?}")
-            })?;
-        }
-
-        for secret in self.links.secrets() {
-            let mut served = self.server.visit(&secret)?;
-            served.files.retain(|path, _| !is_secret(path));
-            self.links
-                .check_visit(&secret, &served, &self.tree, comeback)?;
-        }
-        Ok(())
     }
 
     fn drop_dangling_claims(&mut self) {
@@ -644,19 +661,23 @@ impl World {
 
         self.drop_dangling_claims();
         self.work.check_exists(&self.tree)?;
-        for (content, user) in &self.secrets {
-            let exists = self.folders[user].tree().count(*content) > 0;
+        for (content, Secret { owner, .. }) in &self.secrets {
+            let exists = self.folders[owner].tree().count(*content) > 0;
             Invariant::NothingVanishes.check(exists, || {
-                format!("{user:?}'s excluded file {content:?} is gone")
+                format!("{owner:?}'s excluded file {content:?} is gone")
             })?;
         }
 
         for (client, view) in &self.views {
             let (mut view, mut expected) = (view.clone(), self.tree.clone());
-            if let Client::Folder(user) = client {
-                expected.files.retain(|path, _| project(path) == "home");
-                expected.folders.retain(|path, _| project(path) == "home");
+            let is_shown = |path: &str| match client {
+                Client::Folder(_) => project(path) == "home",
+                _ => self.members.has(project(path), client.user()),
+            };
+            expected.files.retain(|path, _| is_shown(path));
+            expected.folders.retain(|path, _| is_shown(path));
 
+            if let Client::Folder(user) = client {
                 // A deleted folder stays on the side that has excluded files in it.
                 let paths = self.folders[user]
                     .tree()

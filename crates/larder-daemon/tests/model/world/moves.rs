@@ -3,7 +3,7 @@
 use super::errors::Attempt;
 use super::{ADMIN, World};
 use crate::operation::{Client, User};
-use crate::oracle::{Checked, Excuse, check_files};
+use crate::oracle::{Checked, Comeback, Excuse, check_files};
 use crate::tree::{Content, FolderId, Tree, in_project, moved, parent, project};
 use larder_core::Result;
 use std::collections::BTreeSet;
@@ -61,6 +61,7 @@ impl World {
         }
 
         self.check_move(from, to, &before)?;
+        self.note_taking_back(client.user(), from, to, &before);
         for (path, content) in before.files_in(from) {
             self.work.moved_in(client, &moved(path, from, to), content);
         }
@@ -68,6 +69,7 @@ impl World {
         self.inform_phones();
         self.uncontested.clear();
         self.observe_shared_folders();
+        self.check_privacy(Comeback::Nothing)?;
         Ok(true)
     }
 
@@ -93,6 +95,7 @@ impl World {
             self.split_folders.remove(id);
         }
         self.links.moved_out(from, to, before, &self.tree);
+        self.members.moved(from, to, before, &self.links);
 
         // Moving files back purges them from the project that they had been moved to.
         let (&step, _) = self.past.last_key_value().expect("the step is recorded");
