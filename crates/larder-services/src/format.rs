@@ -31,11 +31,20 @@ pub fn check_record_format(home: &dyn Catalog) -> Result<()> {
     Ok(())
 }
 
+/// Like [`record_format`], but accepts that a full disk leaves an earlier version in place. An
+/// upgraded server has to start, or nobody could free space. Its migration tries again.
+pub(crate) fn initialize(records: &Records) -> Result<()> {
+    match record_format(records) {
+        Err(error) if error.kind().is_full() && find_home(records)?.is_some() => Ok(()),
+        recorded => recorded,
+    }
+}
+
 /// Creates the `home` project and records the format version, if not done already.
 ///
 /// # Errors
 /// `Unsupported` for newer records, which are left unchanged; catalog errors.
-pub(crate) fn initialize(records: &Records) -> Result<()> {
+pub fn record_format(records: &Records) -> Result<()> {
     check_record_format(records.catalog())?;
     let format = records.guard(FORMAT_GUARD)?;
     if format.record.count == CURRENT_FORMAT {
@@ -43,17 +52,14 @@ pub(crate) fn initialize(records: &Records) -> Result<()> {
     }
 
     let mut changes = RecordChanges::default();
-    let home: Option<Versioned<ProjectRecord>> =
-        records.find(&ProjectRecord::key_for(ProjectNumber::HOME))?;
-    if home.is_none() {
+    if find_home(records)?.is_none() {
         let home = ProjectRecord::new(ProjectNumber::HOME, HOME.to_owned(), HOME.to_owned());
         changes.put(&home, Precondition::Absent);
     }
     changes.set_count(&format, CURRENT_FORMAT);
+    records.commit(changes)
+}
 
-    match records.commit(changes) {
-        // An upgraded server must start, or nobody could free space. Its next start tries again.
-        Err(error) if error.kind().is_full() && home.is_some() => Ok(()),
-        committed => committed,
-    }
+fn find_home(records: &Records) -> Result<Option<Versioned<ProjectRecord>>> {
+    records.find(&ProjectRecord::key_for(ProjectNumber::HOME))
 }

@@ -76,7 +76,7 @@ pub use callers::{
     ProjectNaming, RECENT_LOGIN_WINDOW, SERVER,
 };
 pub use drives::{Drives, id_offset};
-pub use format::check_record_format;
+pub use format::{check_record_format, record_format};
 pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
 pub use idempotency::{
     IdempotencyStore, IdempotentRequest, MultiStepRequest, PriorResponse, RequestIdentity, StepIds,

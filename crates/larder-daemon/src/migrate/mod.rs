@@ -173,6 +173,8 @@ impl Migrations {
 
 /// Migrates each project, and records that all are done. Returns what was kept as it was.
 fn migrate_projects(services: &Services) -> Result<Vec<String>> {
+    larder_services::record_format(services.records())?;
+
     let home = services.home();
     let mut kept = users::unreadable(home.catalog())?;
     let links = documents::linked_nodes(services.records())?;
@@ -183,6 +185,11 @@ fn migrate_projects(services: &Services) -> Result<Vec<String>> {
     services.drives().for_each_project(|project, drive| {
         let linked = links.get(&project.number).map_or(&[][..], Vec::as_slice);
         if !are_photos_tied && let Err(error) = photos::tie_selections(services, project, &drive) {
+            result = Err(error.context(&project.name));
+        }
+        let shares = services.shares();
+        if !are_photos_tied && let Err(error) = shares.adopt_hidden_uploads(project.number, &drive)
+        {
             result = Err(error.context(&project.name));
         }
         match documents::track(&drive, linked).and_then(|()| trash::migrate(&drive, home)) {

@@ -99,6 +99,7 @@ pub const FORMATS: [Format; 8] = [
             "larder-daemon/src/drive/restore_hold.rs",
             "larder-server/src/tls/acme/mod.rs",
             "larder-sync/src/folder/ignore_files/memory.rs",
+            "larder-system/src/birth_mark.rs#BIRTH_FILE",
             "larder-system/src/data_directory.rs#RESTORED_FILE",
             "larder-system/src/directory_format.rs",
             "larder-system/src/tls/self_signed.rs",
