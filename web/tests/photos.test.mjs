@@ -176,6 +176,13 @@ test("a shared photo shows its link, and leaves it when it is deleted", async ({
   const guest = await open((await server.json("/api/shares", anna)).items[0].link);
   await expect(tile(guest, "c.jpg")).toBeVisible();
   await expect(tile(guest, "d.jpg")).toHaveCount(0);
+
+  // The link is in Anna's private project, but an owner of the originals can end it.
+  const owner = await openAs(server.admin, "/projects/home");
+  await owner.getByRole("button", { name: /^Remove: Trip/ }).click();
+  await button(owner.getByRole("dialog"), "Remove").click();
+  await expect(owner.getByText("Nothing in this project is shared with a link.")).toBeVisible();
+  await expect(page.getByText("This link has ended.")).toBeVisible();
 });
 
 test("sharing photos leaves nothing behind if it fails or is canceled", async ({ server, anna, openAs }) => {

@@ -22,21 +22,20 @@ const linkTexts = () => featureTexts().sharing.linksPage;
 type ListedLink = Link & Partial<Pick<Schemas["ReachingShare"], "reach">>;
 
 export function LinksCard(props: { title: string; note?: string; project: Project; links: ListedLink[] }) {
-  const [linkToRevoke, setLinkToRevoke] = createSignal<Link>();
+  const [linkToRevoke, setLinkToRevoke] = createSignal<ListedLink>();
   let card!: HTMLDivElement;
 
   const targetOf = ({ path, former_path }: Link) =>
     displayName(path == null ? (former_path ?? linkTexts().gone) : path || props.project.name);
 
-  function canRevoke(link: ListedLink): boolean {
+  function canRevoke(link: Link): boolean {
     const isOwn = link.by === me()?.user;
-    // A link to copies belongs to its creator's private project.
-    if (link.reach === "copy") return isOwn;
     return props.project.role === "owner" || (props.project.role === "editor" && isOwn);
   }
 
-  async function revoke(link: Link) {
-    await removeLink(link);
+  async function revoke(link: ListedLink) {
+    // A link to copies belongs to another project, but is revoked with the rights in the originals' project.
+    await removeLink(link.reach === "copy" ? { ...link, project: props.project.id } : link);
     setLinkToRevoke(undefined);
     // The button that had the focus disappears with its link.
     card.focus();
