@@ -1,7 +1,7 @@
 //! Purges the published items that a device deletes because it has begun to ignore them.
 
 use larder_core::{ErrorKind, NodeId, OutboxEntry, OutboxStep, Result};
-use larder_drive::{Actor, Drive, IGNORED_XATTR};
+use larder_drive::{Actor, Drive, IGNORED_XATTR, sign_ignored_mark};
 
 /// Signs the marks in `entries` with the ID of their `device`, so that no member can have the
 /// deletion of someone else's file taken for a purge.
@@ -14,7 +14,7 @@ pub(crate) fn sign_marks(entries: &mut [OutboxEntry], device: &str) {
         } = step
             && name == IGNORED_XATTR
         {
-            *value = device.as_bytes().to_vec();
+            *value = sign_ignored_mark(device, value);
         }
     }
 }

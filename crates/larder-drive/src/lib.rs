@@ -115,7 +115,7 @@ pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, HasLink, History,
     IGNORED_XATTR, Moment, PastPage, Problem, Problems, RestorePoint, Restored, Thinning,
-    UndoAction, UndoReport, UndoneChange, VersionEntry, is_temporary_name,
+    UndoAction, UndoReport, UndoneChange, VersionEntry, is_temporary_name, sign_ignored_mark,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

@@ -486,3 +486,67 @@ fn a_published_file_that_is_ignored_later_leaves_the_history() {
         || all.map(has_history) == [true, false, false, false]
     ));
 }
+
+#[test]
+fn ignoring_a_published_file_never_purges_the_last_copy_of_a_version() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let run = |arguments: &[&str]| device.env.run(arguments, TIMEOUT_SECS).ok();
+    let published = device.env.path("published");
+    fs::create_dir_all(published.join("docs")).expect("the folder is created");
+    let write = |name: &str, text: &str| {
+        fs::write(published.join(name), text).expect("the file is written");
+    };
+    let kept = ["docs/deleted", "docs/edited", "docs/revised", "replaced"];
+    let purged = ["docs/unchanged", "docs/unread"];
+    for name in kept.iter().chain(&purged) {
+        write(name, name);
+    }
+
+    let _publisher = publish_with(&device.env, &published, &["--keep-at-server", "always"]);
+    let get = |url: &str| {
+        let response = server.client().send("GET", url, &[], b"");
+        response.expect("the server responds")
+    };
+    let read = |name: &str| get(&format!("/dav/home/shared/{name}"));
+    for name in kept.iter().chain(&["docs/unchanged"]) {
+        assert!(eventually(|| read(name).is_success()));
+    }
+
+    // Only the server has the first version of one file, and nobody has that of the other.
+    assert!(eventually(|| exists(
+        &server,
+        "/dav/home/shared/docs/unread"
+    )));
+    for name in ["docs/revised", "docs/unread"] {
+        let second = format!("second version of {name}");
+        write(name, &second);
+        let is_listed = || {
+            let url = format!("/dav/home/shared/{name}");
+            let listing = server
+                .client()
+                .send("PROPFIND", &url, &[("Depth", "0")], b"");
+            let body = listing.expect("the server responds").body;
+            String::from_utf8_lossy(&body).contains(&format!("length>{}<", second.len()))
+        };
+        assert!(eventually(is_listed));
+    }
+
+    run(&["pause", text(&published)]);
+    fs::remove_file(published.join("docs/deleted")).expect("the file is removed");
+    write("docs/edited", "edited before the scan");
+    write("other", "another file");
+    fs::rename(published.join("other"), published.join("replaced")).expect("the file is renamed");
+    write(".larderignore", "/docs/\n/replaced\n");
+    run(&["resume", text(&published)]);
+
+    let has_history =
+        |name| get(&format!("/api/projects/home/versions?path=shared/{name}")).is_success();
+    for name in ["docs", "replaced"] {
+        let url = format!("/dav/home/shared/{name}");
+        assert!(eventually(|| !exists(&server, &url)));
+    }
+    assert!(eventually(|| purged.map(has_history) == [false; 2]));
+    assert_eq!(kept.map(has_history), [true; 4]);
+}

@@ -45,7 +45,7 @@ mod writers;
 pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
 pub use filter::{ChangeFilter, DeletionMatch};
-pub use ignored::IGNORED_XATTR;
+pub use ignored::{IGNORED_XATTR, sign_ignored_mark};
 pub(crate) use moves::moved_versions_id;
 pub use past::{Moment, PastPage};
 pub use problems::{Problem, Problems};

@@ -17,7 +17,7 @@ use super::records::{
 use super::wanted_item::WantedItem;
 use crate::Mirror;
 use crate::folder::filter::Filter;
-use crate::folder::scanner::{Arrivals, Descend, Scanner, parked_name};
+use crate::folder::scanner::{Arrivals, Descend, Presence, Scanner, parked_name};
 use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
@@ -47,12 +47,12 @@ const OTHER_FILE: &str = "the project has another file there";
 const OTHER_FOLDER: &str = "the project has a folder there that was published from elsewhere";
 
 /// Why a published item leaves the project.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Withdrawal {
+#[derive(Clone, Copy)]
+enum Withdrawal<'a> {
     /// The item is gone, and stays in the project's history.
     Deleted,
-    /// The item is still on the disk, and the server purges it.
-    Ignored,
+    /// The item's path is excluded. The server purges whatever is still on the disk there.
+    Ignored { tree: &'a LocalTree, path: &'a [u8] },
 }
 
 /// The reason given for skipping a new folder when the project's folder of that name has a link.
@@ -63,8 +63,8 @@ const DELETED_FOLDER: &str =
     "its folder was deleted in the project; rename the local folder to publish it again";
 
 /// The warning about an excluded item that an upgrade must not withdraw.
-const SPARED: &str = "is still listed, because it was published before the .larderignore file that \
-    excludes it applied; to remove the item from the project, save that file again";
+const SPARED: &str = "is still listed, because it was published before an upgrade made a \
+    .larderignore file exclude it; to remove the item from the project, save that file again";
 
 /// A single scan of the published folder.
 pub(super) struct PublishScan<'a> {
@@ -382,8 +382,11 @@ impl<'a> PublishScan<'a> {
                 let warning = format!("{} {SPARED}", String::from_utf8_lossy(&path));
                 self.skip_with_warning(folder, &path, warning);
             } else {
-                self.shared
-                    .withdraw_for(Withdrawal::Ignored, folder, &item)?;
+                let reason = Withdrawal::Ignored {
+                    tree: &self.tree,
+                    path: &path,
+                };
+                self.shared.withdraw_for(reason, folder, &item)?;
             }
         }
         for item in listing.missing {
@@ -1020,7 +1023,12 @@ impl PublishState {
         self.withdraw_for(Withdrawal::Deleted, folder, item)
     }
 
-    fn withdraw_for(&self, reason: Withdrawal, folder: NodeId, item: &PublishedItem) -> Result<()> {
+    fn withdraw_for(
+        &self,
+        reason: Withdrawal<'_>,
+        folder: NodeId,
+        item: &PublishedItem,
+    ) -> Result<()> {
         let drive = &self.deps.drive;
         // Another client may have renamed the node, and a scan may since have published it under
         // that new name.
@@ -1029,7 +1037,13 @@ impl PublishState {
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
             for child in items(drive.catalog(), item.node)? {
-                self.withdraw_for(reason, item.node, &child)?;
+                match reason {
+                    Withdrawal::Deleted => self.withdraw(item.node, &child)?,
+                    Withdrawal::Ignored { tree, path } => {
+                        let path = &join(path, child.name.as_bytes());
+                        self.withdraw_for(Withdrawal::Ignored { tree, path }, item.node, &child)?;
+                    }
+                }
             }
             for name in hidden_names(drive.catalog(), item.node)? {
                 self.commit(vec![set_hidden(item.node, &name, false)])?;
@@ -1048,11 +1062,16 @@ impl PublishState {
             if self.was_absent(item) {
                 ops.push(Op::not_a_save(item.node));
             }
-            if reason == Withdrawal::Ignored && !self.is_in_place() {
+            // The server may have the last copy of an item that was deleted or changed since the
+            // last scan. It is told which content is on the disk, because an edit may be unsent.
+            if let Withdrawal::Ignored { tree, path } = reason
+                && !self.is_in_place()
+                && tree.presence(path, &item.change_token) == Presence::Unchanged
+            {
                 ops.push(Op::SetXattr {
                     node: item.node,
                     name: IGNORED_XATTR.to_vec(),
-                    value: Some(Vec::new()),
+                    value: Some(item.manifest_root.digest().to_vec()),
                     mode: XattrMode::Any,
                 });
             }
