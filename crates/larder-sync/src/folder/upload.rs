@@ -16,7 +16,7 @@ use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::uplink::Uplink;
-use super::upload_filter::UploadFilter;
+use super::upload_filter::{UploadFilter, ignore_file_error};
 use super::writer::{FOLDER_MODE, ServerWriter, confirmation_step, node_name};
 use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
 use crate::parallel::{group_by_size, parallel_map};
@@ -241,14 +241,19 @@ impl<'a> Upload<'a> {
                 continue;
             }
 
-            for name in names.iter().filter(|name| !is_ignore_file(name)) {
+            for name in &names {
                 let entry = Candidate {
                     path: join(&path, name),
                     shown: shown.join(OsStr::from_bytes(name)),
                     absolute: join(&absolute, name),
                     parent_mount: Some(stat.mount_id),
                 };
-                if filter.excludes(&entry.absolute) {
+                if is_ignore_file(name) {
+                    // The file keeps a move from emptying its folder.
+                    if is_move {
+                        (deps.on_event)(UploadEvent::Skipped(&entry.shown, ignore_file_error()));
+                    }
+                } else if filter.excludes(&entry.absolute) {
                     (deps.on_event)(UploadEvent::Ignored(&entry.shown));
                 } else {
                     found.push(entry);

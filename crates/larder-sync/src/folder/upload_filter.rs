@@ -35,7 +35,7 @@ impl<'a> UploadFilter<'a> {
     /// `Invalid` if the source or a folder above it is excluded. Errors from [`Self::enter`].
     pub(super) fn check_source(&mut self, path: &[u8]) -> Result<()> {
         if is_ignore_file(name(path)) {
-            return Err(Error::invalid("ignore files never leave their machine"));
+            return Err(ignore_file_error());
         }
         if self.ignore_files.is_none() {
             return Ok(());
@@ -87,6 +87,11 @@ impl<'a> UploadFilter<'a> {
             Err(_) => true,
         }
     }
+}
+
+/// Returns the reason why an ignore file is not uploaded.
+pub(super) fn ignore_file_error() -> Error {
+    Error::invalid("ignore files never leave their machine")
 }
 
 fn in_root(path: &[u8]) -> &[u8] {

@@ -440,7 +440,7 @@ fn ignored_items_are_neither_copied_nor_moved() {
         let mut outcome = transfer(&device, &sources, is_move);
         // A move also says that it has not emptied this folder.
         assert_eq!(outcome.skipped.contains(&"app".to_owned()), is_move);
-        outcome.skipped.retain(|path| path != "app");
+        outcome.skipped.retain(|path| !path.starts_with("app"));
         assert_eq!(
             outcome.skipped,
             [".larderignore", "a.key", "broken", "taxes/2026"]
@@ -449,4 +449,17 @@ fn ignored_items_are_neither_copied_nor_moved() {
         assert_eq!(super::ignore_files::on_server(&device), ["app/in/main.c"]);
         assert_eq!(private.map(|path| device.read(path)), private);
     }
+}
+
+#[test]
+fn move_names_the_ignore_files_that_stay_behind() {
+    let device = Device::new(&server());
+    for path in ["app/.larderignore", "app/in/.larderignore", "app/main.c"] {
+        device.write(path, "*.key");
+    }
+    assert!(upload(&device, &["app"]).skipped.is_empty());
+    assert_eq!(
+        move_in(&device, &["app"]).skipped,
+        ["app", "app/.larderignore", "app/in/.larderignore"]
+    );
 }
