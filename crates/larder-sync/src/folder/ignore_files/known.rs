@@ -15,6 +15,8 @@ const MAX_FILES: usize = 10_000;
 const MAX_TOTAL_BYTES: usize = 16 << 20;
 /// Beyond this many, the patterns of deleted folders are forgotten.
 const MAX_DELETED_FOLDERS: usize = 1000;
+/// A name that only a pattern for every name matches.
+pub(super) const ANY_NAME: &[u8] = b"\x01";
 
 #[derive(Default)]
 pub(super) struct KnownFiles {
@@ -50,7 +52,7 @@ pub(super) enum Presence {
     Missing,
     /// The file cannot work, so nothing below its folder may be scanned.
     Broken,
-    /// The patterns do not apply until the folder is back.
+    /// The patterns still apply to the server's folder, which stays if it has excluded items.
     FolderGone,
     /// The folder cannot be opened, or has not been tried yet.
     Unknown,
@@ -75,20 +77,36 @@ impl KnownFiles {
         is_folder: bool,
         counts: impl Fn(&[u8], &KnownFile) -> bool,
     ) -> Option<bool> {
+        let (_, is_excluded) = self.deciding_file(path, is_folder, counts)?;
+        Some(is_excluded)
+    }
+
+    /// Returns the folder above the top folder whose file excludes `path`, if such a file decides.
+    pub(super) fn excluded_from_above(&self, path: &[u8], is_folder: bool) -> Option<TreePath> {
+        let (folder, is_excluded) = self.deciding_file(path, is_folder, |_, _| true)?;
+        (is_excluded && is_above(folder)).then(|| folder.to_vec())
+    }
+
+    /// Like [`KnownFiles::decide`], but also returns the folder of the file with the pattern.
+    fn deciding_file<'a>(
+        &'a self,
+        path: &'a [u8],
+        is_folder: bool,
+        counts: impl Fn(&[u8], &KnownFile) -> bool,
+    ) -> Option<(&'a [u8], bool)> {
         if self.by_folder.is_empty() {
             return None;
         }
         let patterns_in = |folder: &[u8]| {
             let file = self.by_folder.get(folder)?;
-            let applies = file.presence != Presence::FolderGone && counts(folder, file);
-            applies.then_some(&file.content.patterns)
+            counts(folder, file).then_some(&file.content.patterns)
         };
 
         for folder in ancestors(path).chain([&b""[..]]) {
             if let Some(patterns) = patterns_in(folder)
                 && let Some(is_excluded) = patterns.excludes(relative(path, folder), is_folder)
             {
-                return Some(is_excluded);
+                return Some((folder, is_excluded));
             }
         }
         for (folder, top) in &self.above {
@@ -96,7 +114,7 @@ impl KnownFiles {
                 && let Some(is_excluded) = patterns.excludes(&join(top, path), is_folder)
                 && !is_overruled(patterns, top)
             {
-                return Some(is_excluded);
+                return Some((folder, is_excluded));
             }
         }
         None
@@ -109,29 +127,26 @@ impl KnownFiles {
             && on_path.any(|path| self.decide(path, true, |_, _| true) == Some(true))
     }
 
-    /// Returns true if `file` is not the top folder's, and is older than `adopted_at`.
-    pub(super) fn is_overlooked(&self, folder: &[u8], file: &KnownFile) -> bool {
+    /// Returns true if `file` is older than `adopted_at`.
+    pub(super) fn is_overlooked(&self, file: &KnownFile) -> bool {
         let Some(adopted_at) = self.adopted_at else {
             return false;
         };
         match file.presence {
-            _ if folder.is_empty() => false,
             Presence::Present(token) => token.ctime < adopted_at,
             _ => true,
         }
     }
 
-    /// Returns a hash of all that the file in `folder` contributes, or 0 if it contributes nothing.
+    /// Returns a hash of all that the file in `folder` contributes, or 0 if there is no file.
     pub(super) fn fingerprint(&self, folder: &[u8]) -> u64 {
-        match self.by_folder.get(folder) {
-            Some(file) if file.presence != Presence::FolderGone => {
-                let is_broken = file.presence == Presence::Broken;
-                let flags = [is_broken, self.is_overlooked(folder, file)].map(u8::from);
-                let hashed = [&file.content.hash.to_be_bytes()[..], &flags, folder].concat();
-                ChunkId::from_body(&hashed).prefix()
-            }
-            _ => 0,
-        }
+        let Some(file) = self.by_folder.get(folder) else {
+            return 0;
+        };
+        let is_broken = file.presence == Presence::Broken;
+        let flags = [is_broken, self.is_overlooked(file)].map(u8::from);
+        let hashed = [&file.content.hash.to_be_bytes()[..], &flags, folder].concat();
+        ChunkId::from_body(&hashed).prefix()
     }
 
     /// Records what has become of a known file. `folder_id` is the folder that is at its path now.
@@ -212,7 +227,7 @@ impl KnownFiles {
 /// and any name in it, as `*` does. By choosing that folder, the user has overruled them.
 fn is_overruled(patterns: &Patterns, top: &[u8]) -> bool {
     let mut on_path = ancestors(top).chain([top]);
-    patterns.excludes(&join(top, b"\x01"), false) == Some(true)
+    patterns.excludes(&join(top, ANY_NAME), false) == Some(true)
         && on_path.any(|folder| patterns.excludes(folder, true) == Some(true))
 }
 

@@ -24,14 +24,14 @@ pub(super) use patterns::{Patterns, pattern_for};
 use super::entry::EntryStat;
 use super::root::LocalRoot;
 use file::{Found, check_spelling, is_misspelled};
-use known::{Content, KnownFile, KnownFiles, Presence, is_above, is_subfolder};
+use known::{ANY_NAME, Content, KnownFile, KnownFiles, Presence, is_above, is_subfolder};
 use larder_core::{Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_policy::folder_sync::path::{ancestors, is_below, rebase};
 use larder_policy::folder_sync::{ItemId, TreePath};
 use memory::{Memory, RememberedFile};
 use parking_lot::RwLock;
-use rustix::fs::{CWD, Mode, OFlags};
+use rustix::fs::{CWD, FileType, Mode, OFlags};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
@@ -107,7 +107,7 @@ impl IgnoreFiles {
     }
 
     /// Records that items were published before `now` by a scan that may have read only the top
-    /// folder's file. See [`IgnoreFiles::spares_published`].
+    /// folder's file, and matched fewer names. See [`IgnoreFiles::spares_published`].
     pub(crate) fn adopt_published(&self, now: Timestamp) {
         self.state.write().adopted_at.get_or_insert(now);
     }
@@ -330,12 +330,12 @@ impl IgnoreFiles {
         inside.or_else(outside) == Some(true)
     }
 
-    /// Returns true if `path` is excluded, but only by files that a scan before
-    /// [`IgnoreFiles::adopt_published`] may have overlooked. Such an item stays published until the
+    /// Returns true if `path` is excluded, but only by patterns that a scan before
+    /// [`IgnoreFiles::adopt_published`] may have overlooked. Such an item stays published until their
     /// file is saved again, so that an upgrade removes nothing.
     pub(crate) fn spares_published(&self, path: &[u8], is_folder: bool) -> bool {
         let known = self.state.read();
-        let is_recent = |folder: &[u8], file: &KnownFile| !known.is_overlooked(folder, file);
+        let is_recent = |_: &[u8], file: &KnownFile| !known.is_overlooked(file);
         known.decide(path, is_folder, |_, _| true) == Some(true)
             && known.decide(path, is_folder, is_recent) != Some(true)
     }
@@ -355,7 +355,8 @@ impl IgnoreFiles {
         file.map_or_else(String::new, |file| file.content.text.clone())
     }
 
-    /// Returns a warning for each file that is missing, and whose patterns therefore still apply.
+    /// Returns a warning for each file that is missing, and whose patterns therefore still apply,
+    /// and one for a file above that excludes the contents of the top folder.
     pub(super) fn warnings(&self, root: &LocalRoot) -> Vec<String> {
         let mut warnings = Vec::new();
         let known = self.state.read();
@@ -368,7 +369,44 @@ impl IgnoreFiles {
                 ));
             }
         }
+        drop(known);
+
+        if let Some(folder) = self.find_blocking_file(root) {
+            warnings.push(format!(
+                "{} excludes the contents of {}; change its pattern to name only the folder, as in \
+                 /Videos/ instead of /Videos/*, or, if this is intended, repeat the pattern in a \
+                 {IGNORE_FILE} inside the folder",
+                local_path(root, &folder).join(IGNORE_FILE).display(),
+                root.absolute(b"").components().as_path().display()
+            ));
+        }
         warnings
+    }
+
+    /// Returns the folder of a file above the top folder that excludes any name in the top folder, or
+    /// all the items that are there. Hidden items do not count, because a new folder may contain
+    /// nothing but a `.DS_Store`.
+    fn find_blocking_file(&self, root: &LocalRoot) -> Option<TreePath> {
+        let known = self.state.read();
+        if !known.by_folder.keys().any(|folder| is_above(folder)) {
+            return None;
+        }
+        if let Some(folder) = known.excluded_from_above(ANY_NAME, false) {
+            return Some(folder);
+        }
+        drop(known);
+
+        let (dir, names) = root.names(b"").ok()?;
+        let mut blocking = None;
+        for name in names.iter().filter(|name| !name.starts_with(b".")) {
+            let [as_file, as_folder] =
+                [false, true].map(|kind| self.state.read().excluded_from_above(name, kind));
+            // Touch the item only if its kind matters, because it may be a mount that hangs.
+            let is_folder = as_file != as_folder
+                && EntryStat::read_at(&dir, name).is_ok_and(|it| it.kind == FileType::Directory);
+            blocking = Some(if is_folder { as_folder? } else { as_file? });
+        }
+        blocking
     }
 }
 

@@ -282,6 +282,63 @@ fn files_above_the_folder_apply_unless_they_exclude_all_of_it() {
 }
 
 #[test]
+fn file_above_that_excludes_the_contents_of_the_folder_is_named() {
+    for (above, is_named) in [
+        ("/Videos/*", true),
+        ("/Videos/**", true),
+        ("/Videos/*\n!/Videos/a.mp4", true),
+        ("*.mp4\nraw/", true),
+        ("*.mp4", false),
+    ] {
+        let outer = tempfile::tempdir().expect("the temporary folder is created");
+        let file = outer.path().join(IGNORE_FILE);
+        let mut device = Device::new(&server());
+        let mut builder = tempfile::Builder::new();
+        let videos = builder.prefix("Videos").rand_bytes(0).tempdir_in(&outer);
+        device.local = videos.expect("the folder is created");
+        device.write("a.mp4", "old");
+        device.write("raw/b", "old");
+        device.sync();
+
+        fs::write(&file, above).expect("the file is written");
+        device.write("new.mp4", "new");
+        let summary = device.sync_as_previewed();
+        assert_eq!(summary.needs_user(), is_named, "{above:?}");
+        let real = file.canonicalize().expect("the file exists");
+        let names_file = |warning: &String| warning.starts_with(&real.display().to_string());
+        assert_eq!(summary.warnings.iter().any(names_file), is_named);
+
+        // Both remedies of the warning work.
+        device.write(IGNORE_FILE, above.replace("/Videos", ""));
+        assert!(!device.sync().needs_user(), "{above:?}");
+        device.write(IGNORE_FILE, "");
+        fs::write(&file, "/Videos/").expect("the file is written");
+        assert!(!device.sync().needs_user(), "{above:?}");
+        assert_eq!(on_server(&device), ["a.mp4", "new.mp4", "raw/b"]);
+    }
+}
+
+#[test]
+fn deleting_a_folder_with_its_ignore_file_downloads_nothing() {
+    for deleted in ["work/app", "work"] {
+        let (_, [one, other]) = devices(["notes", "plans", "work/app/main.c"]);
+        one.write("work/app/.larderignore", "*.iso");
+        one.sync();
+        other.write("work/app/big.iso", "big");
+        other.sync();
+        one.sync();
+
+        fs::remove_dir_all(one.path(deleted)).expect("the folder is removed");
+        for _ in 0..2 {
+            let summary = one.sync();
+            assert!(summary.received == 0 && !summary.needs_user());
+            assert!(!one.path(deleted).exists());
+            assert_eq!(on_server(&one), ["notes", "plans", "work/app/big.iso"]);
+        }
+    }
+}
+
+#[test]
 fn new_file_in_a_subfolder_deletes_nothing_on_either_side() {
     let (_, [one, other]) = devices(["in/a.log", "in/b.log", "in/logs/c", "in/logs/d"]);
     one.write("in/.larderignore", "*.log\nlogs/");

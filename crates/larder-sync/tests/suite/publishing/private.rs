@@ -122,14 +122,27 @@ fn nothing_is_published_below_a_file_that_cannot_work() {
 
 #[test]
 fn upgrade_withdraws_nothing_until_the_ignore_file_is_saved_again() {
-    let host = Host::with(&["in/diary", "in/taxes/2025"]);
-    let published = ["in", "in/diary", "in/taxes", "in/taxes/2025"];
+    check_upgrade("in/.larderignore", "taxes", "taxes");
+}
+
+#[test]
+fn upgrade_withdraws_nothing_that_the_top_file_only_now_matches() {
+    check_upgrade(".larderignore", "Vertr\u{e4}ge", "Vertra\u{308}ge");
+    check_upgrade(".larderignore", "taxes {old}", "taxes {old}");
+}
+
+/// Upgrades a host whose ignore `file` has a `pattern` for a published folder called `name`.
+fn check_upgrade(file: &str, pattern: &str, name: &str) {
+    let (folder, old) = (format!("in/{name}"), format!("in/{name}/2025"));
+    let host = Host::with(&["in/diary", &old]);
+    let mut published = ["in", "in/diary", &folder, &old];
+    published.sort_unstable();
     host.publish();
 
-    // An earlier release has overlooked this file, and remembers no patterns.
+    // An earlier release has overlooked these patterns, and remembers no patterns.
     let memory = settings(&host.device, &host.dir(), None).ignore_memory;
     fs::remove_file(memory).expect("the file is removed");
-    let save = || host.write("in/.larderignore", "diary*\ntaxes");
+    let save = || host.write(file, &format!("diary*\n{pattern}"));
     save();
     let upgraded_at = Clock::system().now();
     host.device
@@ -137,7 +150,7 @@ fn upgrade_withdraws_nothing_until_the_ignore_file_is_saved_again() {
         .advance(upgraded_at.0 - host.device.clock.now().0);
 
     host.write("in/diary 2", "new");
-    host.write("in/taxes/2026", "new");
+    host.write(&format!("{folder}/2026"), "new");
     for _ in 0..2 {
         let warning = host.publish().warning.expect("the user has to decide");
         assert!(warning.contains("is still listed"), "{warning}");
@@ -146,7 +159,7 @@ fn upgrade_withdraws_nothing_until_the_ignore_file_is_saved_again() {
 
     // File times come from a clock that can lag by a few milliseconds.
     let is_saved_later = || {
-        let file = fs::metadata(host.dir().join("in/.larderignore"));
+        let file = fs::metadata(host.dir().join(file));
         let modified = file
             .and_then(|file| file.modified())
             .expect("the file exists");
