@@ -11,11 +11,10 @@ use crate::drives::Drives;
 use crate::records::{
     BY_KEY, InviteRecord, MemberRecord, RecordPage, Records, ShareLink, project_range,
 };
-use crate::shares::ShareLinks;
-use larder_core::{DrivePath, NodeId, ProjectNumber, Result, existing, stop};
+use crate::shares::{CopyPlaces, ShareLinks, with_folders_above};
+use larder_core::{DrivePath, NodeId, ProjectNumber, Result, existing};
 use larder_drive::{desktop_trash, is_in_tree};
 use larder_rest_proto::{Reach, ReachingShare, Share};
-use larder_store::Catalog;
 use larder_store::catalog::RecordCursor;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -242,6 +241,7 @@ impl Readers {
         let mut described = Vec::new();
         let mut path_bytes = 0;
         let mut original_bytes = 0;
+        let mut places = CopyPlaces::default();
         for found in links {
             let mut originals = Vec::new();
             for original in found.originals {
@@ -258,7 +258,7 @@ impl Readers {
             let is_visible =
                 self.access
                     .permits(caller, found.link.project, ProjectAction::Read)?;
-            let mut share = self.shares.describe(caller, found.link)?;
+            let mut share = self.shares.describe_with(caller, found.link, &mut places)?;
             if !is_visible {
                 // The copies are in someone else's project, whose names are private.
                 share.project.clone_from(&project.id);
@@ -315,20 +315,4 @@ impl Readers {
         };
         Ok(RecordPage { items, next })
     }
-}
-
-/// Returns a node and all folders that contain it at any depth, through any of its hard links.
-fn with_folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
-    let mut found = HashSet::from([node]);
-    let mut pending = vec![node];
-    while let Some(id) = pending.pop() {
-        stop::check()?;
-        for (parent, _) in catalog.names(id)? {
-            let is_new = found.insert(parent);
-            if is_new {
-                pending.push(parent);
-            }
-        }
-    }
-    Ok(found)
 }

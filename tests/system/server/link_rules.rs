@@ -185,6 +185,85 @@ fn guests_uploads_become_readable_only_after_a_confirmation() {
     server.stop();
 }
 
+/// Lets a guest upload `name` to `d/inbox`, through a link that is then revoked.
+fn receive(server: &Server, kind: &str, name: &str) {
+    let link = create(server, &json!({ "path": "d/inbox", "kind": kind }));
+    let upload = format!("/s/{}/{name}", text(&link, "token"));
+    Client::anonymous(server.address()).ok("PUT", &upload, &[], b"scan");
+    let path = format!("{SHARES}/{}", text(&link, "id"));
+    server.client().ok("DELETE", &path, &[], b"");
+}
+
+/// Returns true if a link to a folder, given as `PROJECT/PATH`, needs a confirmation.
+fn asks(server: &Server, folder: &str) -> bool {
+    let (project, path) = folder.split_once('/').expect("there is a project");
+    let line = format!("POST /api/projects/{project}/shares");
+    let response = send(&mut server.client(), &line, &[], &json!({ "path": path }));
+    let asks = response.json()["code"] == "uploads-would-be-readable";
+    assert!(asks || response.status == 201, "{}", response.text());
+    asks
+}
+
+fn rename(server: &Server, from: &str, to: &str) {
+    let destination = format!("/dav/{to}");
+    let headers = [("Destination", destination.as_str())];
+    server
+        .client()
+        .ok("MOVE", &format!("/dav/{from}"), &headers, b"");
+}
+
+#[test]
+fn guests_uploads_stay_hidden_without_their_link_wherever_they_go() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let mut owner = server.client();
+    receive(&server, "upload", "scan");
+    assert!(asks(&server, "home/d/inbox"));
+
+    // An editor saves the file by replacing it.
+    owner.ok("PUT", "/dav/home/d/inbox/scan.tmp", &[], b"rotated");
+    rename(&server, "home/d/inbox/scan.tmp", "home/d/inbox/scan");
+    assert!(asks(&server, "home/d/inbox"));
+
+    owner.ok("MKCOL", "/dav/home/done/", &[], b"");
+    rename(&server, "home/d/inbox/scan", "home/done/scan");
+    assert!(asks(&server, "home/done"));
+    assert!(!asks(&server, "home/d/inbox"));
+
+    for (from, to) in [("home", "private"), ("private", "home")] {
+        let delta = json!({ "op": "rename", "path": "done", "to": "done", "to_project": to });
+        let line = format!("POST /api/projects/{from}/changes");
+        send(&mut owner, &line, &[], &json!({ "deltas": [delta] }));
+        assert!(asks(&server, &format!("{to}/done")), "{to}");
+    }
+    server.stop();
+}
+
+#[test]
+fn guests_uploads_need_no_confirmation_once_they_are_deleted_or_revealed() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    receive(&server, "both", "public");
+    assert!(!asks(&server, "home/d/inbox"));
+
+    receive(&server, "upload", "deleted");
+    let mut owner = server.client();
+    owner.ok("DELETE", "/dav/home/d/inbox/deleted", &[], b"");
+    assert!(!asks(&server, "home/d/inbox"));
+
+    // A request that fails reveals nothing.
+    receive(&server, "upload", "revealed");
+    let invalid = json!({ "path": "d", "reveal_uploads": true, "downloads": 0 });
+    assert_eq!(create(&server, &invalid)["status"], 400);
+    assert!(asks(&server, "home/d/inbox"));
+    create(&server, &json!({ "path": "d", "reveal_uploads": true }));
+    assert!(!asks(&server, "home/d/inbox"));
+
+    receive(&server, "upload", "later");
+    assert!(asks(&server, "home/d/inbox"));
+    server.stop();
+}
+
 #[test]
 fn a_used_up_link_finishes_its_download_but_does_not_repeat_it() {
     let env = TestEnv::new();

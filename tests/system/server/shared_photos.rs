@@ -1,7 +1,7 @@
 //! Tests that a shared selection of photos stays tied to the originals. The requests are those of
 //! the web app.
 
-use crate::support::http::{Client, JSON};
+use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::server::{PASSWORD, Server, TestEnv};
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ struct Fixture {
     server: Server,
     anna: Client,
     secret: String,
-    _env: TestEnv,
+    env: TestEnv,
 }
 
 impl Fixture {
@@ -49,7 +49,7 @@ impl Fixture {
             server,
             anna,
             secret: link["token"].as_str().expect("it has a secret").to_owned(),
-            _env: env,
+            env,
         }
     }
 
@@ -74,6 +74,39 @@ impl Fixture {
 
         let links = self.anna.ok("GET", "/api/shares", &[], b"").json();
         assert_eq!(links["items"][0]["withdrawn"], 3 - expected.len());
+    }
+
+    /// Returns true if the link with `secret` serves `path`, and checks that its listing and its
+    /// archive agree.
+    #[track_caller]
+    fn serves(&self, secret: &str, path: &str) -> bool {
+        let mut guest = Client::anonymous(self.server.address());
+        let file = guest.send("GET", &format!("/s/{secret}/{path}"), &[], b"");
+        let is_served = file.expect("the server responds").is_success();
+
+        let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
+        for (url, wanted) in [
+            (format!("/api/guest/{secret}/entries?path={folder}"), name),
+            (format!("/s/{secret}/?zip"), path),
+        ] {
+            let body = guest.ok("GET", &url, &[], b"").body;
+            let is_listed = String::from_utf8_lossy(&body).contains(wanted);
+            assert_eq!(is_listed, is_served, "{url}");
+        }
+        is_served
+    }
+
+    /// Tries to create a link to `path` in Anna's private project.
+    fn share(&mut self, path: &str) -> TestResponse {
+        let body = json!({ "path": path }).to_string();
+        let url = "/api/projects/private/shares";
+        let response = self.anna.send("POST", url, &[JSON], body.as_bytes());
+        response.expect("the server responds")
+    }
+
+    fn readers(&self, path: &str) -> Value {
+        let url = format!("/api/projects/home/readers?path={path}");
+        self.server.client().ok("GET", &url, &[], b"").json()
     }
 }
 
@@ -164,5 +197,126 @@ fn photos_stay_tied_when_their_selection_moves_to_another_project() {
 
     fixture.anna.ok("DELETE", "/dav/home/c.jpg", &[], b"");
     fixture.assert_shows(&["b.jpg"]);
+    fixture.server.stop();
+}
+
+#[test]
+fn a_copy_stays_tied_wherever_it_is_moved() {
+    for (folder, shared, path) in [
+        ("Shared photos/Party/day1", SELECTION, "day1/c.jpg"),
+        ("Shared photos/Other", "Shared photos/Other", "c.jpg"),
+        ("Elsewhere", "Elsewhere", "c.jpg"),
+    ] {
+        let mut fixture = Fixture::new();
+        let (from, to) = (format!("{SELECTION}/c.jpg"), format!("{folder}/c.jpg"));
+        for delta in [
+            json!({ "op": "mkdir", "path": folder }),
+            json!({ "op": "rename", "path": from, "to": to }),
+        ] {
+            change(&mut fixture.anna, "private", &delta);
+        }
+        let link = fixture.share(shared).json();
+        let secret = link["token"].as_str().expect("it has a secret");
+        assert!(fixture.serves(secret, path), "{folder}");
+        assert_eq!(fixture.readers("c.jpg")["members_only"], false, "{folder}");
+
+        fixture.anna.ok("DELETE", "/dav/home/c.jpg", &[], b"");
+        assert!(!fixture.serves(secret, path), "{folder}");
+        assert_eq!(fixture.share(shared).json()["withdrawn"], 1, "{folder}");
+        fixture.server.stop();
+    }
+}
+
+#[test]
+fn folders_and_subfolders_of_a_selection_are_tied_too() {
+    let mut fixture = Fixture::new();
+    for (path, to) in [("trip", "trip"), ("c.jpg", "trip/c.jpg")] {
+        let to = format!("{SELECTION}/{to}");
+        let copy = json!({ "op": "copy", "path": path, "to": to, "to_project": "private" });
+        change(&mut fixture.anna, "home", &copy);
+    }
+
+    for (original, copy) in [("trip/b.jpg", "trip/b.jpg"), ("c.jpg", "trip/c.jpg")] {
+        assert!(fixture.serves(&fixture.secret, copy), "{copy}");
+        let url = format!("/dav/home/{original}");
+        fixture.anna.ok("DELETE", &url, &[], b"");
+        assert!(!fixture.serves(&fixture.secret, copy), "{copy}");
+    }
+    fixture.server.stop();
+}
+
+#[test]
+fn an_owner_can_revoke_a_link_to_copies_of_the_projects_photos() {
+    let mut fixture = Fixture::new();
+    let link = fixture.readers("c.jpg")["links"][0].clone();
+    let id = link["id"].as_str().expect("it has an ID");
+    let removal = |client: &mut Client, id: &str| {
+        let url = format!("/api/projects/home/shares/{id}");
+        let response = client.send("DELETE", &url, &[], b"");
+        response.expect("the server responds").status
+    };
+
+    // Another editor cannot revoke the link, and the owner cannot revoke Anna's unrelated links.
+    let mut admin = fixture.server.client();
+    let user = json!({ "name": "ben", "password": PASSWORD, "role": "editor" });
+    post(&mut admin, "/api/users", &user);
+    let mut ben = Client::new(fixture.server.address(), "ben", PASSWORD);
+    assert!(matches!(removal(&mut ben, id), 403 | 409));
+    fixture.assert_shows(&["a.jpg", "b.jpg", "c.jpg"]);
+    for (path, client, status) in [
+        ("a.jpg", &mut admin, 404),
+        ("Shared photos/Party/b.jpg", &mut fixture.anna, 204),
+    ] {
+        let mut anna = Client::new(fixture.server.address(), "anna", PASSWORD);
+        let request = json!({ "path": path });
+        let other = post(&mut anna, "/api/projects/private/shares", &request);
+        let id = other["id"].as_str().expect("it has an ID");
+        assert_eq!(removal(client, id), status, "{path}");
+    }
+
+    fixture.env.run(&["share", "remove", "home", id], 60).ok();
+    let url = format!("/s/{}/c.jpg", fixture.secret);
+    let file = Client::anonymous(fixture.server.address()).send("GET", &url, &[], b"");
+    assert_eq!(file.expect("the server responds").status, 404);
+    assert_eq!(fixture.readers("c.jpg")["members_only"], true);
+
+    let own = fixture.anna.ok("GET", "/api/shares", &[], b"").json();
+    let own = own["items"].as_array().expect("there are items");
+    let ended = own.iter().find(|link| link["id"] == id);
+    assert_eq!(ended.expect("it is still listed")["inactive"], true);
+    fixture.server.stop();
+}
+
+#[test]
+fn a_viewer_cannot_share_a_projects_photos_as_a_selection() {
+    let mut fixture = Fixture::new();
+    let url = "/api/projects/home/members/anna";
+    let mut admin = fixture.server.client();
+    admin.ok("PATCH", url, &[JSON], br#"{"role":"viewer"}"#);
+    fixture.assert_shows(&["a.jpg"]);
+    assert_eq!(fixture.readers("c.jpg")["members_only"], true);
+
+    for path in [SELECTION, "Shared photos/Party/c.jpg"] {
+        let refused = fixture.share(path);
+        assert_eq!(refused.status, 409, "{path}");
+        assert!(refused.text().contains("a viewer cannot share"), "{path}");
+    }
+    assert_eq!(fixture.share("Shared photos/Party/a.jpg").status, 201);
+    fixture.server.stop();
+}
+
+#[test]
+fn a_link_to_a_withdrawn_copy_is_refused() {
+    let mut fixture = Fixture::new();
+    fixture.anna.ok("DELETE", "/dav/home/c.jpg", &[], b"");
+    let path = format!("{SELECTION}/c.jpg");
+    let refused = fixture.share(&path);
+    assert_eq!(refused.status, 409);
+    assert!(refused.text().contains("its original was deleted"));
+
+    // The hint helps.
+    let copy = json!({ "op": "copy", "path": path, "to": "kept.jpg" });
+    change(&mut fixture.anna, "private", &copy);
+    assert_eq!(fixture.share("kept.jpg").json()["inactive"], false);
     fixture.server.stop();
 }

@@ -35,8 +35,8 @@ use serde::{Deserialize, Serialize};
 
 /// The number of the newest set of catalog migrations. Raise it to run them all once more.
 const LATEST: u32 = 2;
-/// The set that includes [`photos`], which must not run again: it would mistake the user's own files
-/// for copies.
+/// The set that includes [`photos`] and marks guests' uploads. It must not run again, because it would
+/// mistake the user's own files for copies or uploads.
 const WITH_PHOTOS: u32 = 2;
 /// The maximum number of kept items that the list of problems names.
 const MAX_LISTED: usize = 20;

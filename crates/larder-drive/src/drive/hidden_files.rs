@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 /// Decides which files [a view](crate::Drive::hiding) leaves out.
 pub trait HiddenFiles: Send + Sync {
-    /// Returns false if no file in `folder` is hidden. Other folders are read in full for each
-    /// sorted page.
+    /// Returns false if no file in `folder` is hidden. This is asked once for each sorted page,
+    /// for which other folders are read in full.
     fn may_hide_in(&self, folder: NodeId) -> Result<bool>;
 
-    /// Returns true if `file` is hidden in `folder`.
-    fn hides(&self, folder: NodeId, file: &Node) -> Result<bool>;
+    /// Returns true if `file` is hidden.
+    fn hides(&self, file: &Node) -> Result<bool>;
 }
 
 /// A catalog whose lookups and listings omit hidden files. Their names stay taken.
@@ -28,19 +28,15 @@ pub(super) struct HidingCatalog {
 }
 
 impl HidingCatalog {
-    fn hides(&self, folder: NodeId, node: &Node) -> Result<bool> {
-        Ok(
-            node.is_file()
-                && self.hidden.may_hide_in(folder)?
-                && self.hidden.hides(folder, node)?,
-        )
+    fn hides(&self, node: &Node) -> Result<bool> {
+        Ok(node.is_file() && self.hidden.hides(node)?)
     }
 }
 
 impl Catalog for HidingCatalog {
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         let node = self.inner.lookup(parent, name)?;
-        if self.hides(parent, &node)? {
+        if self.hides(&node)? {
             return Err(Error::not_found(format!("{name} does not exist")));
         }
         Ok(node)
@@ -59,7 +55,7 @@ impl Catalog for HidingCatalog {
             after = Some(last.name.clone());
 
             for entry in page {
-                if !self.hides(parent, &entry.node)? {
+                if !self.hides(&entry.node)? {
                     visible.push(entry);
                 }
             }

@@ -17,6 +17,7 @@ mod audit_budget;
 mod changed_transfers;
 mod changes;
 mod guard;
+mod hidden_upload;
 mod invite;
 mod lookups;
 mod passkey;
@@ -36,6 +37,7 @@ pub(crate) use audit::changed_names;
 pub use audit::{AuditEntry, AuditEvent, RequestClient};
 pub use changes::{Precondition, RecordChanges};
 pub use guard::GuardRecord;
+pub(crate) use hidden_upload::HiddenUpload;
 pub use invite::InviteRecord;
 pub(crate) use larder_rest_proto::{
     AccountState, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, TokenKind,

@@ -37,8 +37,8 @@ pub struct ShareLink {
     /// [`app`](ShareLink::app). `None` if the request had only the password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_with: Option<String>,
-    /// True once the link has ended with the login that created it. The record stays, so that the
-    /// creator can see that.
+    /// True once the link has ended with the login that created it, or an owner has revoked it for
+    /// showing copies of their project's files. The record stays, so that the creator can see that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ended: bool,
     /// The secret, encrypted for this link, so that its creator can copy it again. `None` for a

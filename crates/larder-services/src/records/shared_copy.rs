@@ -14,8 +14,6 @@ const KEY_PREFIX: &[u8] = b"shared-copy/";
 pub(crate) struct SharedCopy {
     /// The project of the copy.
     pub(crate) project: ProjectNumber,
-    /// The folder of the copy. A copy that leaves it is an ordinary file.
-    pub(crate) folder: NodeId,
     /// The document ID of the copy.
     pub(crate) document: NodeId,
     /// `None` if the original was already gone when the copy was tied.
@@ -40,8 +38,8 @@ impl SharedCopy {
     pub(crate) const BY_ORIGINAL: u8 = 0;
 
     /// Returns the key of a copy.
-    pub(crate) fn key_for(project: ProjectNumber, folder: NodeId, document: NodeId) -> Vec<u8> {
-        let mut key = folder_key(project, folder);
+    pub(crate) fn key_for(project: ProjectNumber, document: NodeId) -> Vec<u8> {
+        let mut key = project_key(project);
         key.extend(document.0.to_be_bytes());
         key
     }
@@ -51,18 +49,13 @@ impl SharedCopy {
     pub(crate) fn project_range(project: ProjectNumber) -> RecordRange {
         RecordRange::StartsWith(project_key(project))
     }
-
-    /// Returns the range of the copies in a folder.
-    pub(crate) fn folder_range(project: ProjectNumber, folder: NodeId) -> RecordRange {
-        RecordRange::StartsWith(folder_key(project, folder))
-    }
 }
 
 impl Stored for SharedCopy {
     const TABLE: RecordTable = RecordTable::Guards;
 
     fn key(&self) -> Vec<u8> {
-        Self::key_for(self.project, self.folder, self.document)
+        Self::key_for(self.project, self.document)
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
@@ -87,10 +80,4 @@ impl Records {
 
 fn project_key(project: ProjectNumber) -> Vec<u8> {
     [KEY_PREFIX, &project.0.to_be_bytes()].concat()
-}
-
-fn folder_key(project: ProjectNumber, folder: NodeId) -> Vec<u8> {
-    let mut key = project_key(project);
-    key.extend(folder.0.to_be_bytes());
-    key
 }

@@ -2,12 +2,13 @@
 //!
 //! A link covers one folder, so the web app shares a selection of photos by copying them into a new
 //! folder below [`SELECTIONS_FOLDER`]. Guests see such a copy only while its original is in its
-//! project, has the copied content, and is readable for the link's creator. Otherwise the copy is
-//! *withdrawn*.
+//! project and has the copied content, and the link's creator may share that project's files.
+//! Otherwise the copy is *withdrawn*. A copy stays tied wherever it is moved.
 //!
 //! Each request works this out anew, and nothing is deleted. It therefore does not matter how the
 //! original went away, and restoring the original shares the photo again.
 
+use super::track;
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction};
 use crate::drives::Drives;
@@ -15,13 +16,13 @@ use crate::records::{
     BY_KEY, Original, Precondition, REMOVAL_BATCH_SIZE, RecordChanges, Records, ShareLink,
     SharedCopy, Stored, UnknownFields, Versioned,
 };
-use crate::retry;
-use larder_core::{DrivePath, Node, NodeId, ProjectNumber, Result, existing, stop};
-use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree, is_within};
+use larder_core::{DrivePath, Error, Node, NodeId, ProjectNumber, Result, existing, stop};
+use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree};
+use larder_store::catalog::entries;
 use larder_store::kv_catalog::documents;
-use larder_store::{Catalog, Commit, Durability};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use larder_store::{Catalog, Durability};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The folder in a private project that has a subfolder for each shared selection.
@@ -48,36 +49,65 @@ impl SharedCopies {
     }
 
     /// Ties `copy`, which has just been created at `path`, to its `source`, if it belongs to a
-    /// selection. The caller must make the change durable.
+    /// selection. For a folder, this ties each file in it. The caller must make the change durable.
     ///
     /// # Errors
     /// Store errors.
     pub fn record(
         &self,
-        source: ProjectFile<'_>,
+        (from, source): ProjectFile<'_>,
         (project, copy): ProjectFile<'_>,
         path: &DrivePath,
     ) -> Result<()> {
-        let is_in_selection =
-            matches!(path.names(), [top, _, _] if top.as_bytes() == SELECTIONS_FOLDER.as_bytes());
-        if !is_in_selection
-            || !copy.is_file()
-            || !self.records.project(project)?.record.is_private()
-        {
+        let is_selected = match path.names() {
+            [top, ..] if top.as_bytes() != SELECTIONS_FOLDER.as_bytes() => false,
+            [] | [_] => false,
+            [_, _] => copy.is_folder(),
+            _ => true,
+        };
+        if !is_selected || !self.records.project(project)?.record.is_private() {
             return Ok(());
         }
 
-        let is_new_selection = !self.has_copies_in(project, copy.parent)?;
+        let (source_drive, drive) = (self.drives.open(from)?, self.drives.open(project)?);
+        let is_new_selection = drive.tree().list(copy.parent, None, 2)?.len() == 1;
         if is_new_selection {
             self.forget_purged(project)?;
         }
 
-        // A photo that is shared from an earlier selection still has the same original.
-        let original = match self.find(source)? {
-            Some(earlier) => earlier.original,
-            None => self.original_from(source)?,
-        };
-        self.tie((project, copy), original)
+        let mut pending = vec![(Some(source.clone()), copy.clone())];
+        while let Some((source, copy)) = pending.pop() {
+            stop::check()?;
+            if copy.is_file() {
+                let original = match &source {
+                    Some(source) => self.first_original((from, source))?,
+                    None => None,
+                };
+                self.tie((project, &copy), original)?;
+            } else if copy.is_folder() {
+                for entry in entries(drive.catalog(), copy.id) {
+                    let entry = entry?;
+                    // The source may have changed since it was copied.
+                    let source = match source.as_ref().filter(|source| source.is_folder()) {
+                        Some(folder) => {
+                            existing(source_drive.catalog().lookup(folder.id, &entry.name))?
+                        }
+                        None => None,
+                    };
+                    pending.push((source, entry.node));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the original for a copy of `source`. A photo that is shared from an earlier selection
+    /// still has the same original.
+    fn first_original(&self, source: ProjectFile<'_>) -> Result<Option<Original>> {
+        match self.find(source)? {
+            Some(earlier) => Ok(earlier.original),
+            None => self.original_from(source),
+        }
     }
 
     /// Ties an existing `copy` to its `original`, or withdraws it if it has none. Does nothing if the
@@ -99,8 +129,7 @@ impl SharedCopies {
     fn tie(&self, (project, copy): ProjectFile<'_>, original: Option<Original>) -> Result<()> {
         let record = SharedCopy {
             project,
-            folder: copy.parent,
-            document: self.track(project, copy.id)?,
+            document: track(&*self.drives.open(project)?, copy.id)?,
             original,
             unknown_fields: UnknownFields::new(),
         };
@@ -115,47 +144,86 @@ impl SharedCopies {
         };
         Ok(Some(Original {
             project,
-            document: self.track(project, file.id)?,
+            document: track(&*self.drives.open(project)?, file.id)?,
             etag: content.etag(),
         }))
     }
 
-    /// Returns the document ID of a file, which follows the file through saves from now on.
-    fn track(&self, project: ProjectNumber, file: NodeId) -> Result<NodeId> {
-        let drive = self.drives.open(project)?;
-        let catalog = drive.catalog();
-        retry(|| {
-            let (document, ops) = documents::track(catalog, &catalog.node(file)?)?;
-            if !ops.is_empty() {
-                catalog.commit(Commit::new(drive.now(), ops, Durability::Process))?;
-            }
-            Ok(document)
-        })
-    }
-
     /// Returns the record of a file, if the file is a shared copy.
     fn find(&self, (project, file): ProjectFile<'_>) -> Result<Option<SharedCopy>> {
-        self.find_in_folder(project, file.parent, file.id)
-    }
-
-    fn find_in_folder(
-        &self,
-        project: ProjectNumber,
-        folder: NodeId,
-        file: NodeId,
-    ) -> Result<Option<SharedCopy>> {
         // An editor's backup of a copy has passed on its document, but is still a copy.
         let drive = self.drives.open(project)?;
-        let document = documents::document_id(drive.catalog(), file)?.unwrap_or(file);
-        let key = SharedCopy::key_for(project, folder, document);
+        let document = documents::document_id(drive.catalog(), file.id)?.unwrap_or(file.id);
+        let key = SharedCopy::key_for(project, document);
         let found: Option<Versioned<SharedCopy>> = self.records.find(&key)?;
         Ok(found.map(|stored| stored.record))
     }
 
-    fn has_copies_in(&self, project: ProjectNumber, folder: NodeId) -> Result<bool> {
-        let range = SharedCopy::folder_range(project, folder);
-        let first = self.records.first_page::<SharedCopy>(BY_KEY, range, 1)?;
-        Ok(!first.is_empty())
+    fn all_in(&self, project: ProjectNumber) -> Result<Vec<SharedCopy>> {
+        let range = SharedCopy::project_range(project);
+        let stored = self.records.all::<SharedCopy>(BY_KEY, &range)?;
+        Ok(stored.into_iter().map(|stored| stored.record).collect())
+    }
+
+    /// Checks that a new link of `creator` to `target` would not be dead from the start, and would
+    /// not try to publish files that `creator` may only read.
+    ///
+    /// # Errors
+    /// `Denied`; store errors.
+    pub(super) fn check_shareable(
+        &self,
+        project: ProjectNumber,
+        target: &Node,
+        creator: &str,
+    ) -> Result<()> {
+        let drive = self.drives.open(project)?;
+        let (copies, target_copy) = if target.is_folder() {
+            (self.all_in(project)?, None)
+        } else {
+            let copy = self.find((project, target))?;
+            (Vec::from_iter(copy.clone()), copy)
+        };
+
+        let permits = |project, action| self.access.permits_user(creator, project, action);
+        for copy in &copies {
+            stop::check()?;
+            let Some(original) = &copy.original else {
+                continue;
+            };
+            if permits(original.project, ProjectAction::Share)?
+                || !permits(original.project, ProjectAction::Read)?
+            {
+                continue;
+            }
+
+            let file = documents::current_node(drive.catalog(), copy.document)?;
+            if is_in_tree(drive.catalog(), file)?
+                && with_folders_above(drive.catalog(), file)?.contains(&target.id)
+                && let Some(path) = existing(desktop_trash::hide_in(&drive).path_of(file))?
+            {
+                let name = self.records.project(original.project)?.record.name;
+                let message =
+                    format!("{path} is a copy of a file in {name}, which a viewer cannot share");
+                return Err(Error::denied(message).with_hint(
+                    "leave that file out, or ask an editor of that project to share it",
+                ));
+            }
+        }
+
+        if let Some(copy) = target_copy
+            && self.shown_original(&copy, creator)?.is_none()
+        {
+            let message = format!(
+                "{} is a withdrawn copy: its original was deleted, edited or moved to another \
+                 project, or you have left its project",
+                drive.path_of(target.id)?
+            );
+            return Err(Error::denied(message).with_hint(format!(
+                "share or restore the original, or copy this file to a folder outside \
+                 {SELECTIONS_FOLDER} and share the new copy"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the current node of a copy's original, or `None` if the copy is withdrawn from the
@@ -166,7 +234,7 @@ impl SharedCopies {
         };
         if !self
             .access
-            .permits_user(creator, original.project, ProjectAction::Read)?
+            .permits_user(creator, original.project, ProjectAction::Share)?
         {
             return Ok(None);
         }
@@ -202,20 +270,29 @@ impl SharedCopies {
             copies: self.clone(),
             project: link.project,
             creator: link.creator.clone(),
-            has_copies: Mutex::default(),
         })))
     }
 
-    /// Returns how many files in `folder` are withdrawn from `link`.
-    pub(super) fn count_withdrawn(&self, link: &ShareLink, folder: NodeId) -> Result<u64> {
-        let drive = self.drives.open(link.project)?;
-        let range = SharedCopy::folder_range(link.project, folder);
+    /// Returns how many files below `folder` are withdrawn from `link`.
+    pub(super) fn count_withdrawn(
+        &self,
+        link: &ShareLink,
+        folder: NodeId,
+        places: &mut CopyPlaces,
+    ) -> Result<u64> {
+        let placed = match places.0.entry(link.project) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let drive = self.drives.open(link.project)?;
+                let copies = self.all_in(link.project)?;
+                unknown.insert(PlacedCopies::new(drive.catalog(), copies)?)
+            }
+        };
+
         let mut count = 0;
-        for Versioned { record: copy, .. } in self.records.all::<SharedCopy>(BY_KEY, &range)? {
+        for (file, copy) in placed.at_or_below(folder) {
             stop::check()?;
-            if node_in_folder(drive.catalog(), &copy)?.is_some()
-                && self.shown_original(&copy, &link.creator)?.is_none()
-            {
+            if *file != folder && self.shown_original(copy, &link.creator)?.is_none() {
                 count += 1;
             }
         }
@@ -230,20 +307,32 @@ impl SharedCopies {
         links_in: impl Fn(ProjectNumber) -> Result<Vec<ShareLink>>,
     ) -> Result<Vec<(ShareLink, Vec<NodeId>)>> {
         let range = SharedCopy::project_range(project);
-        let mut selections: BTreeMap<ProjectNumber, BTreeMap<NodeId, Vec<SharedCopy>>> =
-            BTreeMap::new();
+        let mut by_project: BTreeMap<ProjectNumber, Vec<SharedCopy>> = BTreeMap::new();
         for Versioned { record: copy, .. } in self
             .records
             .all::<SharedCopy>(Some(SharedCopy::BY_ORIGINAL), &range)?
         {
-            let folders = selections.entry(copy.project).or_default();
-            folders.entry(copy.folder).or_default().push(copy);
+            by_project.entry(copy.project).or_default().push(copy);
         }
 
         let mut found = Vec::new();
-        for (project_of_copies, folders) in &selections {
-            for link in links_in(*project_of_copies)? {
-                let originals = self.originals_behind(&link, folders)?;
+        for (project_of_copies, copies) in by_project {
+            let mut links = links_in(project_of_copies)?;
+            links.retain(|link| link.kind.allows_read());
+            if links.is_empty() {
+                continue;
+            }
+
+            let drive = self.drives.open(project_of_copies)?;
+            let placed = PlacedCopies::new(drive.catalog(), copies)?;
+            for link in links {
+                let mut originals = Vec::new();
+                for (_, copy) in placed.at_or_below(link.current_node(drive.catalog())?) {
+                    stop::check()?;
+                    originals.extend(self.shown_original(copy, &link.creator)?);
+                }
+                originals.sort_unstable();
+                originals.dedup();
                 if !originals.is_empty() {
                     found.push((link, originals));
                 }
@@ -252,47 +341,8 @@ impl SharedCopies {
         Ok(found)
     }
 
-    /// Returns the originals of those copies in `folders` that `link` shows.
-    fn originals_behind(
-        &self,
-        link: &ShareLink,
-        folders: &BTreeMap<NodeId, Vec<SharedCopy>>,
-    ) -> Result<Vec<NodeId>> {
-        let drive = self.drives.open(link.project)?;
-        let catalog = drive.catalog();
-        let target = link.current_node(catalog)?;
-        if !link.kind.allows_read() || !is_in_tree(catalog, target)? {
-            return Ok(Vec::new());
-        }
-        let target = catalog.node(target)?;
-
-        let mut originals = Vec::new();
-        for (&folder, copies) in folders {
-            let may_show = if target.is_folder() {
-                is_in_tree(catalog, folder)? && is_within(catalog, folder, target.id)?
-            } else {
-                folder == target.parent
-            };
-            if !may_show {
-                continue;
-            }
-
-            for copy in copies {
-                stop::check()?;
-                if let Some(node) = node_in_folder(catalog, copy)?
-                    && (target.is_folder() || node.id == target.id)
-                {
-                    originals.extend(self.shown_original(copy, &link.creator)?);
-                }
-            }
-        }
-        originals.sort_unstable();
-        originals.dedup();
-        Ok(originals)
-    }
-
-    /// Keeps copies tied when their folder moves to the project `to`, where `find_copy` finds the
-    /// counterpart of a node. The records in `from` stay, because the move can be undone.
+    /// Keeps copies tied when they move to the project `to`, where `find_copy` finds the counterpart
+    /// of a node. The records in `from` stay, because the move can be undone.
     pub(super) fn follow_move(
         &self,
         from: ProjectNumber,
@@ -300,13 +350,9 @@ impl SharedCopies {
         find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
     ) -> Result<()> {
         let drive = self.drives.open(from)?;
-        let range = SharedCopy::project_range(from);
-        for Versioned { record: copy, .. } in self.records.all::<SharedCopy>(BY_KEY, &range)? {
+        for copy in self.all_in(from)? {
             let node = documents::current_node(drive.catalog(), copy.document)?;
-            if let Some(folder) = find_copy(copy.folder)?
-                && let Some(moved) = find_copy(node)?
-                && moved.parent == folder.id
-            {
+            if let Some(moved) = find_copy(node)? {
                 self.tie((to, &moved), copy.original)?;
             }
         }
@@ -318,11 +364,12 @@ impl SharedCopies {
         self.remove_where(project, |_| Ok(true))
     }
 
-    /// Removes the records of the selections whose folders can no longer be restored.
+    /// Removes the records of the copies that can no longer be restored.
     fn forget_purged(&self, project: ProjectNumber) -> Result<()> {
         let drive = self.drives.open(project)?;
         self.remove_where(project, |copy| {
-            Ok(existing(drive.catalog().node(copy.folder))?.is_none())
+            let file = documents::current_node(drive.catalog(), copy.document)?;
+            Ok(existing(drive.catalog().node(file))?.is_none())
         })
     }
 
@@ -331,9 +378,8 @@ impl SharedCopies {
         project: ProjectNumber,
         is_obsolete: impl Fn(&SharedCopy) -> Result<bool>,
     ) -> Result<()> {
-        let range = SharedCopy::project_range(project);
         let mut keys = Vec::new();
-        for Versioned { record: copy, .. } in self.records.all::<SharedCopy>(BY_KEY, &range)? {
+        for copy in self.all_in(project)? {
             if is_obsolete(&copy)? {
                 keys.push(copy.key());
             }
@@ -350,10 +396,57 @@ impl SharedCopies {
     }
 }
 
-/// Returns the current node of a copy, unless it has left its folder.
-fn node_in_folder(catalog: &dyn Catalog, copy: &SharedCopy) -> Result<Option<Node>> {
-    let node = existing(catalog.node(documents::current_node(catalog, copy.document)?))?;
-    Ok(node.filter(|node| node.nlink > 0 && node.parent == copy.folder))
+/// Returns a node and all folders that contain it at any depth, through any of its hard links.
+pub(crate) fn with_folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
+    let mut found = HashSet::from([node]);
+    let mut pending = vec![node];
+    while let Some(id) = pending.pop() {
+        stop::check()?;
+        for (parent, _) in catalog.names(id)? {
+            let is_new = found.insert(parent);
+            if is_new {
+                pending.push(parent);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Remembers where the copies of each project are, while one request describes several links.
+#[derive(Default)]
+pub(crate) struct CopyPlaces(HashMap<ProjectNumber, PlacedCopies>);
+
+/// The copies that are in a project's tree, by the links that would show them.
+#[derive(Default)]
+struct PlacedCopies {
+    /// Each copy, with its current node.
+    copies: Vec<(NodeId, SharedCopy)>,
+    /// The indexes of the copies that a link to each file or folder would show.
+    by_target: HashMap<NodeId, Vec<usize>>,
+}
+
+impl PlacedCopies {
+    fn new(catalog: &dyn Catalog, copies: Vec<SharedCopy>) -> Result<Self> {
+        let mut placed = Self::default();
+        for copy in copies {
+            let file = documents::current_node(catalog, copy.document)?;
+            if !is_in_tree(catalog, file)? {
+                continue;
+            }
+
+            for target in with_folders_above(catalog, file)? {
+                let indexes = placed.by_target.entry(target).or_default();
+                indexes.push(placed.copies.len());
+            }
+            placed.copies.push((file, copy));
+        }
+        Ok(placed)
+    }
+
+    fn at_or_below(&self, target: NodeId) -> impl Iterator<Item = &(NodeId, SharedCopy)> {
+        let indexes = self.by_target.get(&target).into_iter().flatten();
+        indexes.map(|&index| &self.copies[index])
+    }
 }
 
 /// The copies that are withdrawn from one link, for a single request.
@@ -361,23 +454,29 @@ struct WithdrawnCopies {
     copies: SharedCopies,
     project: ProjectNumber,
     creator: String,
-    /// Whether each folder that the request has read holds any copies.
-    has_copies: Mutex<HashMap<NodeId, bool>>,
 }
 
 impl HiddenFiles for WithdrawnCopies {
     fn may_hide_in(&self, folder: NodeId) -> Result<bool> {
-        let mut known = self.has_copies.lock();
-        if let Some(&has_copies) = known.get(&folder) {
-            return Ok(has_copies);
+        let drive = self.copies.drives.open(self.project)?;
+        let catalog = drive.catalog();
+        for copy in self.copies.all_in(self.project)? {
+            stop::check()?;
+            // The first node of a document may remain as an editor's backup.
+            let current = documents::current_node(catalog, copy.document)?;
+            let backup = (current != copy.document).then_some(copy.document);
+            for file in [current].into_iter().chain(backup) {
+                let names = existing(catalog.names(file))?.unwrap_or_default();
+                if names.iter().any(|(parent, _)| *parent == folder) {
+                    return Ok(true);
+                }
+            }
         }
-        let has_copies = self.copies.has_copies_in(self.project, folder)?;
-        known.insert(folder, has_copies);
-        Ok(has_copies)
+        Ok(false)
     }
 
-    fn hides(&self, folder: NodeId, file: &Node) -> Result<bool> {
-        match self.copies.find_in_folder(self.project, folder, file.id)? {
+    fn hides(&self, file: &Node) -> Result<bool> {
+        match self.copies.find((self.project, file))? {
             Some(copy) => Ok(self.copies.shown_original(&copy, &self.creator)?.is_none()),
             None => Ok(false),
         }

@@ -1,51 +1,155 @@
 //! Keeps a link from showing what guests have added through an upload-only link, until the user has
 //! confirmed that. Those guests were told that other people with the link cannot see their files.
+//!
+//! Each such file has a record, which outlives the upload link and follows the file through saves
+//! and moves. The record is removed once a user reveals the file, or the file leaves the history.
 
-use super::ShareLinks;
-use crate::records::{ShareLink, Versioned, project_range};
-use larder_core::{Error, ErrorCode, ErrorParams, Node, ProjectNumber, Result};
-use larder_drive::{is_in_tree, is_within};
+use super::{ShareLinks, track};
+use crate::records::{
+    BY_KEY, HiddenUpload, Precondition, REMOVAL_BATCH_SIZE, RecordChanges, Records, ShareLink,
+    Stored, Versioned, project_range,
+};
+use larder_core::{
+    DrivePath, Error, ErrorCode, ErrorParams, Node, NodeId, ProjectNumber, Result, existing, stop,
+};
+use larder_drive::{Drive, desktop_trash, is_in_tree, is_within};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, entries};
+use larder_store::kv_catalog::documents;
+use larder_store::{Durability, Op};
 
 impl ShareLinks {
-    /// Checks that a link which shows `shown` reveals no folder that has received files through an
-    /// upload-only link, unless that folder has been emptied since.
+    /// Checks that a link to the folder `shown` reveals no hidden upload. If the user has confirmed
+    /// that it may, those uploads stop being hidden instead, so call this after all other checks.
+    ///
+    /// A link to a single file needs no confirmation, because the user has picked that very file.
     ///
     /// # Errors
     /// `Denied`, with the code `UploadsWouldBeReadable`; store errors.
-    pub(super) fn check_uploads_stay_hidden(
+    pub(super) fn reveal_uploads(
         &self,
         project: ProjectNumber,
         shown: &Node,
+        is_confirmed: bool,
     ) -> Result<()> {
         if !shown.is_folder() {
             return Ok(());
         }
         let drive = self.drives.open(project)?;
         let catalog = drive.catalog();
+        let without_trash = desktop_trash::hide_in(&drive);
+        let records = self.records.with_catalog(drive.shared_catalog());
 
+        let mut obsolete = Vec::new();
+        for stored in hidden_uploads(&records) {
+            stop::check()?;
+            let upload = stored?.record;
+            let file = documents::current_node(catalog, upload.document)?;
+            if existing(catalog.node(file))?.is_none() {
+                obsolete.push(upload.key());
+                continue;
+            }
+            if !is_in_tree(catalog, file)? || existing(without_trash.path_of(file))?.is_none() {
+                continue;
+            }
+
+            for (folder, _) in catalog.names(file)? {
+                if is_in_tree(catalog, folder)? && is_within(catalog, folder, shown.id)? {
+                    if !is_confirmed {
+                        return Err(would_be_readable(&drive.path_of(folder)?));
+                    }
+                    obsolete.push(upload.key());
+                    break;
+                }
+            }
+        }
+
+        for batch in obsolete.chunks(REMOVAL_BATCH_SIZE) {
+            let mut changes = RecordChanges::default();
+            for key in batch {
+                changes.remove_unchecked(HiddenUpload::TABLE, key.clone());
+            }
+            records.commit_with(changes, Durability::Process)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the operations that mark the new file `node` as a hidden upload.
+    pub(super) fn hide_upload_ops(&self, node: NodeId) -> Vec<Op> {
+        // The document ID of a new file is its node ID.
+        let mut changes = RecordChanges::default();
+        changes.put(&HiddenUpload::new(node), Precondition::Any);
+        let (_no_preconditions, ops) = self.records.commit_parts(changes);
+        ops
+    }
+
+    /// Keeps uploads hidden when they move to the project `to`, where `find_copy` finds the
+    /// counterpart of a node. The records in `from` stay, because the move can be undone.
+    pub(super) fn move_hidden_uploads(
+        &self,
+        from: ProjectNumber,
+        to: ProjectNumber,
+        find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
+    ) -> Result<()> {
+        let (from, to) = (self.drives.open(from)?, self.drives.open(to)?);
+        let records = self.records.with_catalog(from.shared_catalog());
+        for upload in hidden_uploads(&records) {
+            let file = documents::current_node(from.catalog(), upload?.record.document)?;
+            if let Some(moved) = find_copy(file)? {
+                self.hide_upload(&to, moved.id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks what a project's upload-only links received before uploads had records. That includes
+    /// every file in a link's folder that is newer than the link. The caller must make the change
+    /// durable.
+    ///
+    /// # Errors
+    /// Store errors.
+    pub fn adopt_hidden_uploads(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
+        let catalog = drive.catalog();
         let links: Vec<Versioned<ShareLink>> = self
             .records
             .all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
         for Versioned { record: link, .. } in links {
-            if link.kind.allows_read() || self.upload_count(&link, &drive)? == 0 {
+            if link.kind.allows_read() || self.upload_count(&link, drive)? == 0 {
                 continue;
             }
             let folder = link.current_node(catalog)?;
-            if !is_in_tree(catalog, folder)?
-                || !is_within(catalog, folder, shown.id)?
-                || drive.tree().list(folder, None, 1)?.is_empty()
-            {
+            if !is_in_tree(catalog, folder)? {
                 continue;
             }
 
-            let path = drive.path_of(folder)?;
-            let message =
-                format!("the link would show the files that guests have uploaded to {path}");
-            return Err(Error::denied(message)
-                .with_code(ErrorCode::UploadsWouldBeReadable)
-                .with_params(ErrorParams::name(path.to_text()))
-                .with_hint("move those files elsewhere first, or confirm this in the web app"));
+            for entry in entries(catalog, folder) {
+                stop::check()?;
+                let node = entry?.node;
+                if node.is_file() && node.btime >= link.created_at {
+                    self.hide_upload(drive, node.id)?;
+                }
+            }
         }
         Ok(())
     }
+
+    fn hide_upload(&self, drive: &Drive, file: NodeId) -> Result<()> {
+        let mut changes = RecordChanges::default();
+        changes.put(&HiddenUpload::new(track(drive, file)?), Precondition::Any);
+        self.records
+            .with_catalog(drive.shared_catalog())
+            .commit_with(changes, Durability::Process)
+    }
+}
+
+/// Iterates over the hidden uploads in the catalog of `records`.
+fn hidden_uploads(records: &Records) -> impl Iterator<Item = Result<Versioned<HiddenUpload>>> {
+    records.scan(BY_KEY, HiddenUpload::range(), MAX_RECORDS_PER_PAGE)
+}
+
+fn would_be_readable(folder: &DrivePath) -> Error {
+    let message = format!("the link would show the files that guests have uploaded to {folder}");
+    Error::denied(message)
+        .with_code(ErrorCode::UploadsWouldBeReadable)
+        .with_params(ErrorParams::name(folder.to_text()))
+        .with_hint("move those files elsewhere first, or confirm this in the web app")
 }

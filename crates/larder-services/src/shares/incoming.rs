@@ -7,11 +7,12 @@
 //! the backup for its whole retention. A second counter therefore limits all bytes that a link
 //! receives. It is kept only in memory, because visitors cannot restart the server to reset it.
 
-use super::ShareLinks;
+use super::{ShareLinks, track};
 use crate::records::{GuardRecord, Precondition, RecordChanges, ShareLink, Stored};
 use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, ProjectNumber, Result};
 use larder_drive::{Actor, Drive, FinalizedUpload, WriteTarget};
 use larder_store::{Durability, Op};
+use std::cell::Cell;
 
 /// The default limit on files uploaded through a link.
 pub(super) const DEFAULT_FILE_LIMIT: u64 = 10_000;
@@ -117,9 +118,8 @@ impl ShareLinks {
         extra_ops: impl Fn(NodeId) -> Vec<Op>,
     ) -> Result<Name> {
         target.name = without_leading_dot(target.name);
-        let records = self
-            .records
-            .with_catalog(self.drives.open(link.project)?.shared_catalog());
+        let drive = self.drives.open(link.project)?;
+        let records = self.records.with_catalog(drive.shared_catalog());
 
         // One file at a time: concurrent commits would conflict on the counter.
         let _lock = self.upload_locks.lock(&link.id)?;
@@ -144,9 +144,25 @@ impl ShareLinks {
         changes.set_count(&bytes, total_bytes);
         let (expect, ops) = records.commit_parts(changes);
         target.expect.extend(expect);
-        content.publish_with_unique_name(actor, target, |node| {
-            [ops.clone(), extra_ops(node)].concat()
-        })
+
+        let hidden_file = Cell::new(None);
+        let name = content.publish_with_unique_name(actor, target, |node| {
+            let mut ops = [ops.clone(), extra_ops(node)].concat();
+            if !link.kind.allows_read() {
+                ops.extend(self.hide_upload_ops(node));
+                hidden_file.set(Some(node));
+            }
+            ops
+        })?;
+
+        // The file stays hidden after a member has saved it. An error must not fail the upload,
+        // which is published already.
+        if let Some(file) = hidden_file.get()
+            && let Err(error) = track(&drive, file)
+        {
+            tracing::warn!(%error, link = %link.id, "cannot follow an upload through saves");
+        }
+        Ok(name)
     }
 
     /// Returns how many files have been uploaded through a link to the project of `drive`.

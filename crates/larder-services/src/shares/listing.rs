@@ -1,6 +1,6 @@
 //! Lists share links, by project, or by creator across all projects.
 
-use super::{ShareLinks, incoming, secret_context};
+use super::{CopyPlaces, ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
@@ -163,8 +163,9 @@ impl ShareLinks {
     fn with_paths(&self, caller: &Caller, links: Vec<ShareLink>) -> Result<Vec<Share>> {
         let mut shares = Vec::with_capacity(links.len());
         let mut bytes = 0;
+        let mut places = CopyPlaces::default();
         for link in links {
-            let share = self.describe(caller, link)?;
+            let share = self.describe_with(caller, link, &mut places)?;
             let path = share.path.as_ref().or(share.former_path.as_ref());
             bytes += path.map_or(0, String::len);
             shares.push(share);
@@ -177,6 +178,16 @@ impl ShareLinks {
 
     /// Describes a link, which need not be stored yet.
     pub fn describe(&self, caller: &Caller, link: ShareLink) -> Result<Share> {
+        self.describe_with(caller, link, &mut CopyPlaces::default())
+    }
+
+    /// Like [`ShareLinks::describe`], for one of several links that share `places`.
+    pub(crate) fn describe_with(
+        &self,
+        caller: &Caller,
+        link: ShareLink,
+        places: &mut CopyPlaces,
+    ) -> Result<Share> {
         let drive = self.drives.open(link.project)?;
         let id = link.current_node(drive.catalog())?;
         let path = existing(desktop_trash::hide_in(&drive).path_of(id))?;
@@ -190,7 +201,7 @@ impl ShareLinks {
         let shown = self.copies.without_withdrawn(&link, &drive)?;
         let inactive =
             path.is_none() || existing(shown.path_of(id))?.is_none() || !self.is_active(&link)?;
-        let withdrawn = self.copies.count_withdrawn(&link, id)?;
+        let withdrawn = self.copies.count_withdrawn(&link, id, places)?;
 
         // A token that cannot create links must not learn a secret, which would outlive the token.
         let may_see_secret = link.creator == caller.user

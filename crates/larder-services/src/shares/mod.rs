@@ -21,6 +21,7 @@ mod parcels;
 mod target;
 mod update;
 
+pub(crate) use copies::{CopyPlaces, with_folders_above};
 pub use copies::{ProjectFile, SELECTIONS_FOLDER, SharedCopies};
 pub(crate) use incoming::over_upload_limit;
 pub use logins::LinkFate;
@@ -37,7 +38,7 @@ use crate::records::{
 use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
 use larder_core::{
-    DAY_NS, DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
+    DAY_NS, DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
 };
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::NewShare;
@@ -111,8 +112,8 @@ impl ShareLinks {
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an
     /// expiry in the past, a bad password, an upload link to a file, or a limit that allows
-    /// nothing; `Denied` if the project has 1,000 links, or the link would reveal guests' uploads;
-    /// store errors.
+    /// nothing; `Denied` if the project has 1,000 links, the link would reveal guests' uploads, or
+    /// its target is a copy that the caller may not share; store errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -159,8 +160,9 @@ impl ShareLinks {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files, *upload_bytes)?;
-        if kind.allows_read() && *reveal_uploads != Some(true) {
-            self.check_uploads_stay_hidden(handle.number, &node)?;
+        if kind.allows_read() {
+            self.copies
+                .check_shareable(handle.number, &node, &caller.user)?;
         }
 
         // Require the account and the membership to be unchanged, so that the commit fails and
@@ -187,6 +189,10 @@ impl ShareLinks {
             Some(password) => Some(passwords::hash(password, &[&caller.user], self.random)?),
             None => None,
         };
+
+        if kind.allows_read() {
+            self.reveal_uploads(handle.number, &node, *reveal_uploads == Some(true))?;
+        }
 
         // An ordinary link stores a document ID, so that it keeps working if an application saves
         // the file by replacing its node.
@@ -255,22 +261,56 @@ impl ShareLinks {
         Timestamp(now.0.saturating_add(DEFAULT_LINK_DAYS * DAY_NS))
     }
 
-    /// Revokes a share link. Members can revoke their own links, and owners can revoke any link.
+    /// Revokes a share link. Members can revoke their own links, and owners can revoke any link. That
+    /// includes the links of other projects that show copies of this project's files.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or link; catalog errors.
     pub fn remove(&self, caller: &Caller, project: &str, id: &str) -> Result<()> {
         retry(|| {
-            let link = self.find_editable(caller, project, id)?;
+            let found = self.access.resolve(caller, project)?;
+            authorize(caller, found.number, found.role, ProjectAction::Share)?;
+            let link = self.find_by_id(id)?;
+            let is_foreign = link.record.project != found.number;
+            if is_foreign && !self.shows_copies_from(found.number, id)? {
+                return Err(unknown_id(id));
+            }
+            check_editable(caller, found.number, found.role, &link.record)?;
+
             let mut changes = RecordChanges::default();
-            changes.audit(share_event(&link.record, caller, "share-removed"));
+            changes.audit(AuditEvent {
+                project: Some(found.number),
+                ..share_event(&link.record, caller, "share-removed")
+            });
             if link.record.is_parcel() {
                 // `remove_expired` later removes the link together with its file.
                 self.revoke_parcel(&link.record)?;
                 return self.records.commit(changes);
             }
+            if is_foreign && link.record.creator != caller.user {
+                // The link stays in its creator's list, which shows that it has ended.
+                let ended = ShareLink {
+                    is_ended: true,
+                    ..link.record
+                };
+                changes.put(&ended, Precondition::Version(link.version));
+                return self.records.commit(changes);
+            }
             self.remove_links(changes, link.record.project, &[link])
         })
+    }
+
+    /// Returns true if the link with this ID works, and shows a copy of a file in `project`.
+    fn shows_copies_from(&self, project: ProjectNumber, id: &str) -> Result<bool> {
+        let links = self.copies_of(project)?;
+        Ok(links.iter().any(|(link, _)| link.id == id))
+    }
+
+    fn find_by_id(&self, id: &str) -> Result<Versioned<ShareLink>> {
+        let link = self
+            .records
+            .find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
+        link.ok_or_else(|| unknown_id(id))
     }
 
     /// Returns a link that the caller may change and remove.
@@ -285,19 +325,11 @@ impl ShareLinks {
     ) -> Result<Versioned<ShareLink>> {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Share)?;
-        let link: Option<Versioned<ShareLink>> = self
-            .records
-            .find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
-        let link = link.filter(|link| link.record.project == found.number);
-        let link = link.ok_or_else(|| Error::not_found(format!("there is no share link {id}")))?;
-        if link.record.creator != caller.user {
-            authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        let link = self.find_by_id(id)?;
+        if link.record.project != found.number {
+            return Err(unknown_id(id));
         }
-        if !caller.may_handle(&link.record) {
-            return Err(Error::denied(
-                "this link was created elsewhere: change it in a browser",
-            ));
-        }
+        check_editable(caller, found.number, found.role, &link.record)?;
         Ok(link)
     }
 
@@ -420,6 +452,7 @@ impl ShareLinks {
     ) -> Result<()> {
         // This comes first, so that a link never shows a withdrawn copy in between.
         self.copies.follow_move(from, to, &find_copy)?;
+        self.move_hidden_uploads(from, to, &find_copy)?;
 
         let links: Vec<Versioned<ShareLink>> = self
             .records
@@ -506,6 +539,40 @@ impl ShareLinks {
         }
         Ok(())
     }
+}
+
+/// Checks that a caller who may share the files of `project` may also change or remove `link`.
+fn check_editable(
+    caller: &Caller,
+    project: ProjectNumber,
+    role: Option<Role>,
+    link: &ShareLink,
+) -> Result<()> {
+    if link.creator != caller.user {
+        authorize(caller, project, role, ProjectAction::Manage)?;
+    }
+    if !caller.may_handle(link) {
+        return Err(Error::denied(
+            "this link was created elsewhere: change it in a browser",
+        ));
+    }
+    Ok(())
+}
+
+fn unknown_id(id: &str) -> Error {
+    Error::not_found(format!("there is no share link {id}"))
+}
+
+/// Returns the document ID of a file, which follows the file through saves from now on.
+fn track(drive: &Drive, file: NodeId) -> Result<NodeId> {
+    let catalog = drive.catalog();
+    retry(|| {
+        let (document, ops) = documents::track(catalog, &catalog.node(file)?)?;
+        if !ops.is_empty() {
+            catalog.commit(Commit::new(drive.now(), ops, Durability::Process))?;
+        }
+        Ok(document)
+    })
 }
 
 /// Checks that a link of this kind can point to a node of this kind.

@@ -52,14 +52,14 @@ impl ShareLinks {
             if kind.allows_upload() {
                 self.access.check(caller, project, ProjectAction::Write)?;
             }
+            let mut newly_readable = None;
             if kind != current.record.kind {
                 let drive = self.drives.open(current.record.project)?;
                 let node = drive.node(current.record.current_node(drive.catalog())?)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
 
-                let becomes_readable = kind.allows_read() && !current.record.kind.allows_read();
-                if becomes_readable && *reveal_uploads != Some(true) {
-                    self.check_uploads_stay_hidden(current.record.project, &node)?;
+                if kind.allows_read() && !current.record.kind.allows_read() {
+                    newly_readable = Some(node);
                 }
             }
             self.check_limits(
@@ -85,6 +85,12 @@ impl ShareLinks {
                         "downloads: a one-time link allows exactly one download",
                     ));
                 }
+            }
+
+            if let Some(node) = newly_readable {
+                self.copies
+                    .check_shareable(before.project, &node, &before.creator)?;
+                self.reveal_uploads(before.project, &node, *reveal_uploads == Some(true))?;
             }
 
             let files = files
