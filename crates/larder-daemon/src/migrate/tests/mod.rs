@@ -5,6 +5,7 @@ mod directory;
 mod interrupted;
 mod photos;
 mod trash;
+mod uploads;
 mod users;
 
 use crate::config::backup_record::DriveBackup;
