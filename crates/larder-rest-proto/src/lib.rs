@@ -53,8 +53,8 @@ pub mod words;
 
 pub use {
     device_folders::*, device_transfers::*, files::*, history::*, limits::*, progress::*,
-    projects::*, readers::*, report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*,
-    uploads::*, users::*,
+    projects::*, readers::*, report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*,
+    transfers::*, uploads::*, users::*,
 };
 
 use serde::{Deserialize, Serialize};

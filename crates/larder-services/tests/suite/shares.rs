@@ -1150,10 +1150,9 @@ fn every_member_sees_the_links_that_reach_a_path_but_not_their_secrets() -> Resu
         let mut found = Vec::new();
         let mut after = None;
         loop {
-            let page =
-                services
-                    .readers()
-                    .list_links(caller, &project, &path, after.as_ref(), 1)?;
+            let page = services
+                .readers()
+                .list_links(caller, &project, &path, after.as_ref(), 1)?;
             for share in page.items {
                 found.push(share.by + if share.link.is_some() { "+" } else { "" });
             }

@@ -531,9 +531,7 @@ fn path_to_a_late_change_leaves_the_deletion_and_the_past_intact() -> Result<()>
         let listed = services.shares().list_own(&ann, None, 9)?.items;
         assert_eq!(listed[0].inactive, !is_split);
         let path = DrivePath::parse("trip")?;
-        let reaching = services
-            .readers()
-            .list_links(&ann, HOME, &path, None, 9)?;
+        let reaching = services.readers().list_links(&ann, HOME, &path, None, 9)?;
         assert!(reaching.items.is_empty());
         let deleted = drive.history().deleted_in_folder(trip, None, 9)?.entries;
         assert_eq!(

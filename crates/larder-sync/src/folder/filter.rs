@@ -199,11 +199,7 @@ impl Filter {
 
     /// Like [`Filter::new`], for a folder whose ignore files are not remembered.
     #[cfg(test)]
-    pub(crate) fn read(
-        folder: &Path,
-        excluded: &str,
-        own_files: &OwnFiles,
-    ) -> Result<Self> {
+    pub(crate) fn read(folder: &Path, excluded: &str, own_files: &OwnFiles) -> Result<Self> {
         let root = LocalRoot::open(folder, String::new(), Arc::default())?;
         Self::new(&root, &Arc::default(), excluded, own_files)
     }

@@ -558,7 +558,7 @@ fn a_version_is_credited_to_its_writer_wherever_the_file_has_gone() -> Result<()
 
     let home = family.drive(HOME)?;
     for (path, writer) in [("map", "vic"), ("plan", "ben"), ("notes", "vic")] {
-        let path = DrivePath::parse(&format!("rome/{path}"))?;
+        let path = DrivePath::parse(format!("rome/{path}"))?;
         let states = home.history().versions(&path)?;
         let author = home.history().version_author(&states[0])?;
         assert_eq!(author.user.as_deref(), Some(writer), "{path}");
