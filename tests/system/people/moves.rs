@@ -323,6 +323,12 @@ fn file_arrives(household: &Household, folder: &str) {
     let deleted = household.deleted_in("home", folder);
     assert_eq!(deleted[0]["moved_out"], json!({ "to": to }));
     assert_eq!(deleted[0]["by"]["user"], "admin");
+
+    let laptop = &household.laptop;
+    let source = format!("home/{folder}");
+    assert!(eventually(|| laptop.file(&source).exists()));
+    let list = laptop.run(&["deleted", &laptop.argument(&source)]);
+    assert!(list.stdout.contains("file, moved out"), "{list}");
 }
 
 fn folder_arrives(household: &Household, folder: &str) {

@@ -736,6 +736,10 @@ fn format_deleted(deletions: &[Deletion]) -> String {
     }
     let mut table = Table::new(["Deleted", "Size", "Kind", "By", "Path"]);
     for (path, ApiObject { entry, .. }) in deletions {
+        let mut kind = entry.kind.as_str().to_owned();
+        if entry.moved_out.is_some() {
+            kind += ", moved out";
+        }
         table.add([
             to_local(&entry.deleted_at),
             // A folder has no size here, because its contents are listed separately.
@@ -744,7 +748,7 @@ fn format_deleted(deletions: &[Deletion]) -> String {
             } else {
                 size(entry.size)
             },
-            entry.kind.as_str().to_owned(),
+            kind,
             entry.by.to_string(),
             path.clone(),
         ]);
