@@ -512,9 +512,9 @@ fn a_backup_of_an_unknown_format_is_rejected_and_untouched() {
     let (machine, store, _) = backed_up_drive();
     drop(store);
 
-    // Another version has begun an epoch. Its marker consists of the version byte 2.
+    // Another version has begun an epoch. Its marker consists of the version byte 200.
     let name = "owner/00000002";
-    let mut marker = vec![2; 1 + PartCipher::OVERHEAD_BYTES];
+    let mut marker = vec![200; 1 + PartCipher::OVERHEAD_BYTES];
     let key = blake3::derive_key("larder 2026 copy of the log", &machine.key);
     PartCipher(key).encrypt(&format!("{name} 1 0"), &mut marker);
     machine.objects.insert(name, marker.into());
