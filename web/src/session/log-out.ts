@@ -3,6 +3,7 @@
 import { api } from "../api/client";
 import { connect, disconnect } from "../api/events";
 import { draftKeys, unsavedDrafts } from "../documents/stored-drafts";
+import { cancelReload } from "../sharing/readers";
 import { forgetBrowsing, hasSession } from "./session";
 import { tellOtherTabs } from "./tabs";
 
@@ -14,6 +15,7 @@ export async function logOut(endSession: () => Promise<unknown> = () => api.post
   }
 
   disconnect();
+  cancelReload();
   await forgetBrowsing();
   try {
     await endSession();

@@ -13,6 +13,7 @@ const RELOAD_THROTTLE_MS = 500;
 const [changeCount, setChangeCount] = createSignal(0);
 const [cachedLinks, setCachedLinks] = createSignal<Record<string, Readers["links"]>>({});
 const requestedVersions = new Map<string, string>();
+let timer: number | undefined;
 
 /** Changes whenever readers may have changed. That includes a change of page, in case no events arrive. */
 export const readersVersion = () => [changeCount(), ...route().segments].join("/");
@@ -21,9 +22,14 @@ export function reloadReaders() {
   setChangeCount((count) => count + 1);
 }
 
+/** Drops a reload that is still waiting, for example because it would arrive after a logout. */
+export function cancelReload() {
+  clearTimeout(timer);
+  timer = undefined;
+}
+
 /** Keeps the readers and the list of projects current. */
 export function watchReaders() {
-  let timer: number | undefined;
   let areProjectsOutdated = false;
 
   async function reload() {
@@ -41,7 +47,7 @@ export function watchReaders() {
     if (areProjectsOutdated || has("file_renamed") || has("file_deleted"))
       timer ??= window.setTimeout(reload, RELOAD_THROTTLE_MS);
   });
-  onCleanup(() => (unsubscribe(), clearTimeout(timer)));
+  onCleanup(() => (unsubscribe(), cancelReload()));
 }
 
 export function fetchReaders(project: string, path: string): Promise<Readers> {
