@@ -26,6 +26,7 @@ use larder_device::folders::MachineSettings;
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
 use larder_server::tls::CertificateSource;
+use larder_services::MoveRecognizer;
 use larder_store::workers;
 use larder_sync::UnsentFiles;
 use larder_sync::folder::OwnFiles;
@@ -391,6 +392,7 @@ struct Tasks {
     http: Option<JoinHandle<()>>,
     commands: JoinHandle<()>,
     background: Vec<JoinHandle<()>>,
+    move_recognizer: Option<Worker<MoveRecognizer>>,
 }
 
 impl Tasks {
@@ -424,6 +426,15 @@ impl Tasks {
         }
         if let Some(period) = sd_notify::watchdog_period() {
             background.push(tokio::spawn(watchdog(period, handler)));
+        }
+
+        let mut move_recognizer = None;
+        if http_server.is_some() {
+            let services = handler.opened().services();
+            match services.and_then(|services| services.recognize_moves().start()) {
+                Ok(worker) => move_recognizer = Some(worker),
+                Err(error) => tracing::error!(%error, "cannot look for moves between projects"),
+            }
         }
 
         let mut http = None;
@@ -462,6 +473,7 @@ impl Tasks {
             http,
             commands,
             background,
+            move_recognizer,
         }
     }
 
@@ -472,6 +484,7 @@ impl Tasks {
             http,
             mut commands,
             background,
+            move_recognizer,
         } = self;
         let commands_deadline = Instant::now() + COMMANDS_TIMEOUT;
         // Only fails if no task is listening anymore.
@@ -480,7 +493,11 @@ impl Tasks {
             finish_requests(http).await;
         }
 
-        let unmounted = tokio::task::spawn_blocking(move || Self::save_and_unmount(handler)).await;
+        let unmounted = tokio::task::spawn_blocking(move || {
+            drop(move_recognizer);
+            Self::save_and_unmount(handler)
+        })
+        .await;
 
         // Wait for commands only after unmounting, because a command may be waiting for a mount to
         // shut down.

@@ -86,6 +86,7 @@ pub use drive::commits::{Commits, ForwardingProbe};
 pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favorites::Favorites;
+pub use drive::file_changes::{FileChanges, FileObserver};
 pub use drive::folder_size::FolderSize;
 pub use drive::hashes::{Hashes, store_hash_op};
 pub use drive::hidden_files::HiddenFiles;
@@ -129,7 +130,7 @@ pub use mount::{
 pub use names::{is_clutter, is_trash_name};
 pub use project_move::{
     HistoryCounts, HistoryMove, MoveEnd, MoveRequest, MoveRoute, MoveTarget, Moved, MovedFiles,
-    PreparedMove, ProjectMove, Reversal, adopt_returned,
+    PreparedMove, ProjectMove, RecognizedFile, Reversal, adopt_returned,
 };
 pub use reachability::{is_in_tree, is_purged, is_within};
 pub use runs::RunWriter;

@@ -91,7 +91,7 @@ pub use logins::{
     LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
 };
 pub use members::{ChangedMember, Members};
-pub use moves::{CompletedMove, Mover, Moves};
+pub use moves::{CompletedMove, MoveRecognizer, Mover, Moves};
 pub use outdated_devices::OutdatedDevices;
 pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
 pub use projects::{ProjectInfo, Projects};
@@ -388,6 +388,12 @@ impl Services {
     /// Returns the service that moves files between projects.
     pub fn moves(&self) -> &Moves {
         &self.moves
+    }
+
+    /// Begins to look for the moves between projects that arrive as an upload and a deletion. A
+    /// server calls this once, and keeps the result for as long as it runs.
+    pub fn recognize_moves(&self) -> Arc<MoveRecognizer> {
+        MoveRecognizer::new(&self.moves)
     }
 
     /// Returns the resumable upload service.

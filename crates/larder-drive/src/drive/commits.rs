@@ -2,6 +2,7 @@
 //! and notifies subscribers.
 
 use super::attribute_limit;
+use super::file_changes::{FileChanges, FileObserver};
 use super::losses::{LossObserver, Losses};
 use super::quota::QuotaScope;
 use super::shared_time::SharedTime;
@@ -44,6 +45,7 @@ pub struct Commits {
     placements: Option<Arc<Placements>>,
     stored_rules: Arc<StoredRules>,
     loss_observer: Arc<OnceLock<LossObserver>>,
+    file_observer: Arc<OnceLock<FileObserver>>,
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
     pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
@@ -89,6 +91,7 @@ impl Commits {
             placements: commit_deps.placements,
             privileges: Arc::default(),
             loss_observer: Arc::default(),
+            file_observer: Arc::default(),
             horizon: Horizon::default(),
             pending_rollbacks: Arc::default(),
             trash_lock: Arc::default(),
@@ -211,6 +214,20 @@ impl Commits {
         let _ = self.loss_observer.set(observer);
     }
 
+    /// Calls `observer` after each commit that stores or deletes nodes, except for restores, undos
+    /// and the copies and moves that the drive makes itself. Only the first call takes effect.
+    pub fn observe_files(&self, observer: FileObserver) {
+        let _ = self.file_observer.set(observer);
+    }
+
+    /// Returns a clone whose commits are not reported to the [`FileObserver`].
+    pub(super) fn unobserved(&self) -> Self {
+        Self {
+            file_observer: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Returns true on a device, which queues its commits for the server.
     pub(crate) fn is_device(&self) -> bool {
         self.catalog.outbox().is_some()
@@ -315,7 +332,7 @@ impl Commits {
         ops: Vec<Op>,
     ) -> Result<()> {
         self.hosted.with_host_records(expect, ops, |expect, ops| {
-            self.commit_checked(actor, None, expect, ops)
+            self.commit_with(actor, None, expect, ops, None)
         })?;
         Ok(())
     }
@@ -362,7 +379,10 @@ impl Commits {
         expect: Vec<Expect>,
         ops: Vec<Op>,
     ) -> Result<Committed> {
-        self.commit_with(actor, op_id, expect, ops, None)
+        let files = self.find_deletions(actor, &ops);
+        let committed = self.commit_with(actor, op_id, expect, ops, None)?;
+        self.report_files(files, &committed.changes);
+        Ok(committed)
     }
 
     /// Checks `ops` against locks, privileges and limits, commits them, and notifies all mounts.
@@ -463,6 +483,7 @@ impl Commits {
         expect.extend(self.quota.size_precondition(self.quota_scope, &ops)?);
         self.subscribers.expect_attrs(actor.mount, &ops);
         let losses = self.find_overwrites(actor, &ops);
+        let files = self.find_deletions(actor, &ops);
         let commit = |expect, ops| {
             self.apply(
                 None,
@@ -474,7 +495,27 @@ impl Commits {
         let committed = self.hosted.with_host_records(expect, ops, commit)?;
         self.notify_commit(actor, &committed.changes);
         self.report_losses(losses, &committed.changes);
+        self.report_files(files, &committed.changes);
         Ok(committed)
+    }
+
+    /// Returns the deletions in `ops`, or `None` if the commit will not be reported to the file
+    /// observer.
+    fn find_deletions(&self, actor: &Actor, ops: &[Op]) -> Option<FileChanges> {
+        if self.file_observer.get().is_none() || actor.suppresses_loss_alerts {
+            return None;
+        }
+        let author = self.authors.get(actor);
+        Some(FileChanges::before_commit(&*self.catalog, author, ops))
+    }
+
+    fn report_files(&self, files: Option<FileChanges>, changes: &[CatalogChange]) {
+        if let (Some(mut files), Some(observer)) = (files, self.file_observer.get()) {
+            files.add_stored(changes);
+            if files.node_count() > 0 {
+                observer(files);
+            }
+        }
     }
 
     /// Returns the [`Losses`] that `ops` are about to cause by overwriting files, or `None` if the

@@ -110,6 +110,7 @@ impl<'a> DraftFolder<'a> {
     ) -> Result<()> {
         let ops = self.final_ops(to, leading_ops)?;
         self.commits
+            .unobserved()
             .commit(self.actor, expect, ops, Durability::Power)?;
         self.is_hidden = false;
         Ok(())

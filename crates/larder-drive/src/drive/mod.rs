@@ -12,6 +12,7 @@ pub(crate) mod copy;
 pub(crate) mod cross_project;
 pub(crate) mod draft_folder;
 pub(crate) mod favorites;
+pub(crate) mod file_changes;
 mod file_counter;
 pub(crate) mod folder_size;
 pub(crate) mod hashes;

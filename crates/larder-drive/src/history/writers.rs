@@ -138,6 +138,11 @@ impl History<'_> {
         }))
     }
 
+    /// Returns true if a save has replaced the deleted node `id`.
+    pub(crate) fn is_superseded(&self, id: NodeId) -> Result<bool> {
+        Ok(Saves::new(*self).successor_of(id)?.is_some())
+    }
+
     /// Returns true if a deleted node is an application's temporary file, such as a swap file.
     pub(crate) fn is_temporary(&self, node: &Node) -> Result<bool> {
         let mut saves = Saves::new(*self);

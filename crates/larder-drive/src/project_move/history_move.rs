@@ -4,6 +4,10 @@
 //! withdraws the original from the source. A crash between the two leaves the versions in both
 //! projects, and a repetition goes on from there.
 
+mod recognized;
+
+pub use recognized::RecognizedFile;
+
 use super::MoveEnd;
 use crate::drive::cross_project::SharedChunks;
 use crate::drive::tree::is_concurrent_change;
@@ -36,6 +40,8 @@ pub enum MovedFiles {
     Own,
     /// The files that the actor alone has written, and has moved by copying and deleting them.
     OwnCopied,
+    /// Like [`MovedFiles::OwnCopied`], for files whose copies the server has compared with them.
+    Recognized,
     /// All files that the server has moved. The caller has checked that nobody loses anything.
     All,
     /// Like [`MovedFiles::All`], for files that go back to where they have come from.
@@ -137,6 +143,14 @@ impl HistoryMove<'_> {
     /// # Errors
     /// `Conflict` if the files keep changing; store errors. The call can be repeated.
     pub fn run(self, source: NodeId, copy: NodeId) -> Result<HistoryCounts> {
+        self.attempt(|attempt| attempt.move_tree(source, copy))
+    }
+
+    /// Runs `work`, and repeats it if the files change meanwhile.
+    fn attempt(
+        self,
+        mut work: impl FnMut(&mut Attempt<'_>) -> Result<()>,
+    ) -> Result<HistoryCounts> {
         let actor = Actor {
             suppresses_loss_alerts: true,
             ..self.actor.clone()
@@ -157,7 +171,7 @@ impl HistoryMove<'_> {
                 batch_files: 0,
                 _pin: self.from.drive.commits().pin_snapshot(),
             };
-            attempt.move_tree(source, copy)
+            work(&mut attempt)
         })?;
         Ok(counts)
     }
@@ -283,6 +297,9 @@ impl<'a> Attempt<'a> {
         if copy.kind != source.kind || copy.draft || copy.nlink == 0 {
             return Ok(false);
         }
+        if self.plan.files == MovedFiles::Recognized {
+            return Ok(true);
+        }
         if self.plan.files != MovedFiles::OwnCopied {
             let provenance = Provenance::read(self.copies(), copy.id)?;
             return Ok(provenance.is_some_and(|provenance| {
@@ -302,7 +319,9 @@ impl<'a> Attempt<'a> {
     /// stays.
     fn move_file(&mut self, source: &Node, copy: Option<Node>) -> Result<Option<FileHistory>> {
         let writer = match self.plan.files {
-            MovedFiles::Own | MovedFiles::OwnCopied => Some(self.plan.actor.user.as_str()),
+            MovedFiles::Own | MovedFiles::OwnCopied | MovedFiles::Recognized => {
+                Some(self.plan.actor.user.as_str())
+            }
             MovedFiles::All | MovedFiles::Returned => None,
         };
         if let Some(copy) = copy
@@ -313,7 +332,10 @@ impl<'a> Attempt<'a> {
                 || keeps_long_enough((self.plan.from.drive, self.plan.to.drive), &history))
         {
             self.add_versions(&copy, &history.contents)?;
-            if self.plan.files == MovedFiles::OwnCopied {
+            if matches!(
+                self.plan.files,
+                MovedFiles::OwnCopied | MovedFiles::Recognized
+            ) {
                 // An undo in the destination must not delete what is now the only copy.
                 let provenance = Provenance {
                     project: self.plan.from.project,
@@ -430,7 +452,7 @@ impl<'a> Attempt<'a> {
 
         let mut empty = HashSet::new();
         for folder in folders.iter().rev() {
-            if self.is_empty(folder.source, &empty)? {
+            if self.has_only(folder.source, |node| Ok(empty.contains(&node.id)))? {
                 empty.insert(folder.source);
             }
         }
@@ -470,7 +492,7 @@ impl<'a> Attempt<'a> {
                 self.move_if_temporary(deletion?, copy.parent)?;
             }
         }
-        self.commit()
+        Ok(())
     }
 
     /// Moves a deleted node to the history of the folder `parent` in the destination, if it is a
@@ -524,8 +546,12 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns true if a folder has left the tree, and has never had anything that is still in the
-    /// project or its history, apart from the folders in `empty`.
-    fn is_empty(&self, folder: NodeId, empty: &HashSet<NodeId>) -> Result<bool> {
+    /// project or its history, apart from the nodes for which `may_go` is true.
+    fn has_only(
+        &self,
+        folder: NodeId,
+        mut may_go: impl FnMut(&Node) -> Result<bool>,
+    ) -> Result<bool> {
         let catalog = self.originals();
         if is_in_tree(catalog, folder)? {
             return Ok(false);
@@ -540,8 +566,9 @@ impl<'a> Attempt<'a> {
             .map(|deletion| deletion.map(|deletion| deletion.node));
         let moved = former.iter().map(|name| Ok(name.node));
         for node in present.chain(deleted).chain(moved) {
-            let node = node?;
-            if !empty.contains(&node) && retained(catalog, node)?.is_some() {
+            if let Some(node) = retained(catalog, node?)?
+                && !may_go(&node)?
+            {
                 return Ok(false);
             }
         }

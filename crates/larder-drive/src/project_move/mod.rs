@@ -23,7 +23,7 @@ mod history_move;
 mod returning;
 mod tree_size;
 
-pub use history_move::{HistoryCounts, HistoryMove, MovedFiles};
+pub use history_move::{HistoryCounts, HistoryMove, MovedFiles, RecognizedFile};
 pub use returning::adopt_returned;
 
 use crate::drive::copy::{MoveCopy, removal_op};

@@ -12,7 +12,8 @@ use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
 use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result, Role, existing};
 use larder_drive::desktop_trash::Trash;
 use larder_drive::{
-    Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings, is_in_tree,
+    Actor, Clock, Drive, DriveDeps, FileChanges, Frontend, Losses, NO_QUOTA, ProjectSettings,
+    is_in_tree,
 };
 use larder_store::catalog::moves::{self, Forwarding};
 use larder_store::catalog::record_keys::settings;
@@ -29,6 +30,8 @@ const MAX_FOLLOWED_MOVES: usize = 8;
 
 /// Like [`larder_drive::LossObserver`], for all projects.
 type ProjectLossObserver = Arc<dyn Fn(ProjectNumber, Losses) + Send + Sync>;
+/// Like [`larder_drive::FileObserver`], for all projects.
+type ProjectFileObserver = Arc<dyn Fn(ProjectNumber, FileChanges) + Send + Sync>;
 
 /// The drives of all projects, with their quotas. Code outside this crate gets a drive only through
 /// [`crate::Access`].
@@ -47,6 +50,7 @@ pub struct Drives {
     open_drives: Mutex<HashMap<ProjectNumber, Arc<Drive>>>,
     quota_shares: Cache<ProjectNumber, Arc<QuotaShare>>,
     loss_observer: OnceLock<ProjectLossObserver>,
+    file_observer: OnceLock<ProjectFileObserver>,
     old_trash_arrivals: Notify,
 }
 
@@ -69,6 +73,7 @@ impl Drives {
             open_drives: Mutex::default(),
             quota_shares: Cache::default(),
             loss_observer: OnceLock::new(),
+            file_observer: OnceLock::new(),
             old_trash_arrivals: Notify::new(),
         });
         drives.attach_forwarding_probe(&deps.home);
@@ -123,7 +128,7 @@ impl Drives {
         let drive = self.home.open_sibling(deps, settings)?;
 
         self.apply_settings(&drive, &project);
-        self.attach_loss_observer(number, &drive);
+        self.attach_observers(number, &drive);
         self.attach_forwarding_probe(&drive);
         if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
@@ -144,13 +149,28 @@ impl Drives {
     /// [`larder_drive::Commits::observe_losses`]. Only the first observer takes effect.
     pub fn observe_losses(&self, observer: ProjectLossObserver) {
         let _ = self.loss_observer.set(observer);
-        self.attach_loss_observer(ProjectNumber::HOME, &self.home);
+        self.attach_observers_everywhere();
+    }
+
+    /// Like [`Drives::observe_losses`], for [`larder_drive::Commits::observe_files`].
+    pub(crate) fn observe_files(&self, observer: ProjectFileObserver) {
+        let _ = self.file_observer.set(observer);
+        self.attach_observers_everywhere();
+    }
+
+    fn attach_observers_everywhere(&self) {
+        self.attach_observers(ProjectNumber::HOME, &self.home);
         for (number, drive) in self.open_drives.lock().iter() {
-            self.attach_loss_observer(*number, drive);
+            self.attach_observers(*number, drive);
         }
     }
 
-    fn attach_loss_observer(&self, number: ProjectNumber, drive: &Drive) {
+    fn attach_observers(&self, number: ProjectNumber, drive: &Drive) {
+        if let Some(observer) = self.file_observer.get().cloned() {
+            drive
+                .commits()
+                .observe_files(Box::new(move |files| observer(number, files)));
+        }
         if let Some(observer) = self.loss_observer.get().cloned() {
             drive
                 .commits()

@@ -44,6 +44,26 @@ impl Moves {
             drive: &handle.drive,
         });
 
+        let known_copies = self.carry_to_copies(&caller.user, (from, to), copies)?;
+
+        let actor = Actor {
+            device: caller.device(),
+            ..Actor::new(Frontend::Api, 0, 0, &caller.user)
+        };
+        for (source, copy) in known_copies {
+            self.move_history_to_copy(&actor, (from, source), (to, copy))?;
+        }
+        to.drive.commits().wait_durable()
+    }
+
+    /// Lets stars and rules follow to those of `copies` that `user` has put in their place, and
+    /// returns these.
+    pub(super) fn carry_to_copies(
+        &self,
+        user: &str,
+        (from, to): (MoveEnd<'_>, MoveEnd<'_>),
+        copies: &HashMap<NodeId, NodeId>,
+    ) -> Result<HashMap<NodeId, NodeId>> {
         let mut moved = Vec::new();
         let mut known_copies = HashMap::new();
         for (&source, &copy) in copies {
@@ -56,7 +76,7 @@ impl Moves {
             let author = to.drive.history().content_author(&copy)?;
             let is_own_copy = copy.kind == source.kind
                 && copy.id != NodeId::ROOT
-                && author.user.as_ref() == Some(&caller.user);
+                && author.user.as_deref() == Some(user);
 
             if is_own_copy && let Some(name) = source.name {
                 let location = (source.parent, name);
@@ -68,7 +88,7 @@ impl Moves {
                 known_copies.insert(source.id, copy.id);
             }
         }
-        self.carry_rules((from, to), &caller.user, &moved)?;
+        self.carry_rules((from, to), user, &moved)?;
 
         self.carry_stars((from, to), |node| {
             let is_top = |id| known_copies.contains_key(&id);
@@ -77,15 +97,7 @@ impl Moves {
                 None => Ok(None),
             }
         })?;
-
-        let actor = Actor {
-            device: caller.device(),
-            ..Actor::new(Frontend::Api, 0, 0, &caller.user)
-        };
-        for (source, copy) in known_copies {
-            self.move_history_to_copy(&actor, (from, source), (to, copy))?;
-        }
-        to.drive.commits().wait_durable()
+        Ok(known_copies)
     }
 
     pub(super) fn carry(&self, pending: &PendingMove) -> Result<()> {

@@ -49,7 +49,7 @@ impl Moves {
     }
 
     /// Returns true if someone can read `folder` who cannot read `node`.
-    fn adds_readers(
+    pub(super) fn adds_readers(
         &self,
         (from, node): (ProjectNumber, NodeId),
         (to, folder): (ProjectNumber, NodeId),

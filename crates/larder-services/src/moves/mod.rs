@@ -3,13 +3,17 @@
 //! [`ProjectMove`] moves the files. This module checks the rights, and stores a `PendingMove` for
 //! as long as it takes to show the copy, delete the source, and let share links, stars and rules
 //! follow (`carry`), and then the history (`history`). After a crash, that record completes the
-//! move. `effects` tells a user what a move would change.
+//! move. `effects` tells a user what a move would change, and `recognition` finds the moves that
+//! arrive as an upload and a deletion.
 //!
 //! See `docs/decisions/0880-moves-between-projects.md`.
 
 mod carry;
 mod effects;
 mod history;
+mod recognition;
+
+pub use recognition::MoveRecognizer;
 
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction, ProjectHandle};
