@@ -405,6 +405,15 @@ impl Tasks {
         let (stop, stopped) = watch::channel(false);
         let commands = tokio::spawn(server::run(socket, handler.clone(), stopped.clone()));
 
+        let mut move_recognizer = None;
+        if http_server.is_some() {
+            let services = handler.opened().services();
+            match services.and_then(|services| services.recognize_moves().start()) {
+                Ok(worker) => move_recognizer = Some(worker),
+                Err(error) => tracing::error!(%error, "cannot look for moves between projects"),
+            }
+        }
+
         let counters = http_server
             .as_ref()
             .map(|http_server| &http_server.counters);
@@ -426,15 +435,6 @@ impl Tasks {
         }
         if let Some(period) = sd_notify::watchdog_period() {
             background.push(tokio::spawn(watchdog(period, handler)));
-        }
-
-        let mut move_recognizer = None;
-        if http_server.is_some() {
-            let services = handler.opened().services();
-            match services.and_then(|services| services.recognize_moves().start()) {
-                Ok(worker) => move_recognizer = Some(worker),
-                Err(error) => tracing::error!(%error, "cannot look for moves between projects"),
-            }
         }
 
         let mut http = None;
