@@ -316,6 +316,8 @@ fn of_earlier_release(data: &Path, login: &RegisteredServer) -> Vec<DeviceProble
         let kept = migrate::synced::kept(&state_root, &login.url);
         problems.extend(kept.iter().filter_map(of_folder));
     }
+    let schedules = migrate::waiting_schedules(login);
+    problems.extend(schedules.iter().filter_map(of_folder));
 
     for waiting in migrate::waiting_publications(Some(data)) {
         if RegisteredServer::first_url(&waiting.server) != login.url {

@@ -29,6 +29,7 @@ pub use earlier_store::unmerged_stores;
 pub use mount_point::{clear_projects_folder, is_left_over, is_projects_folder};
 pub(crate) use published::EarlierPublication;
 pub use published::{WaitingPublication, check_publishing_has_ended, waiting_publications};
+pub(crate) use schedules::waiting_schedules;
 pub use stores::merge_stores;
 pub(crate) use stores::{KeptStore, kept_stores};
 

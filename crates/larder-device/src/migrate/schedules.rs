@@ -14,9 +14,9 @@ use crate::project_url::{device_directory, is_device_of, prepare_all};
 use crate::state_file::read_json;
 use larder_client::save_json;
 use larder_core::{DrivePath, Result};
-use larder_rest_proto::Resolution;
+use larder_rest_proto::{DeviceFolder, FolderState, Resolution};
 use larder_store::log::Disk;
-use larder_sync::folder::has_journal;
+use larder_sync::folder::{MARKER_DIR, has_journal};
 use larder_system::data_directory::{contains_drive, is_device};
 use larder_system::paths;
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ const ENABLED_UNITS_DIR: &str = ".config/systemd/user/default.target.wants";
 const MAX_SYMLINKS: u32 = 40;
 
 /// An entry of [`APPROVALS_FILE`].
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct OldApproval {
     /// The server's URL.
     server: String,
@@ -43,7 +43,7 @@ struct OldApproval {
     folders: ApprovedFolders,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct ApprovedFolders {
     local_path: Option<String>,
@@ -60,6 +60,24 @@ struct Directories {
     state_roots: [PathBuf; 2],
 }
 
+impl Directories {
+    /// Returns the directories, unless the user has no approvals.
+    fn with_approvals(state_root: PathBuf) -> Option<Self> {
+        let config = paths::config_directory().filter(|dir| dir.join(APPROVALS_FILE).exists())?;
+        Some(Self {
+            home: paths::home()?,
+            config,
+            state_roots: [default_state_root()?, state_root],
+        })
+    }
+}
+
+impl OldApproval {
+    fn belongs_to(&self, login: &RegisteredServer) -> bool {
+        self.server == login.url || login.later_urls.contains(&self.server)
+    }
+}
+
 /// Migrates the approvals for the servers that this machine is logged in to. `state_root` is where
 /// the current command keeps sync state.
 ///
@@ -67,21 +85,9 @@ struct Directories {
 /// `Conflict` if a process has a device open, `Corrupt` if a list cannot be read, and disk errors.
 /// The approvals for that device then stay where they are.
 pub(super) fn migrate(state_root: &Path) -> Result<()> {
-    let (Some(home), Some(config), Some(default_root)) = (
-        paths::home(),
-        paths::config_directory(),
-        default_state_root(),
-    ) else {
-        return Ok(());
-    };
-    if !config.join(APPROVALS_FILE).exists() {
-        return Ok(());
-    }
     let state_root = std::path::absolute(state_root).map_err(io_error(state_root))?;
-    let dirs = Directories {
-        home,
-        config,
-        state_roots: [default_root, state_root],
+    let Some(dirs) = Directories::with_approvals(state_root) else {
+        return Ok(());
     };
 
     let create_device = |login: &RegisteredServer| {
@@ -123,12 +129,14 @@ fn migrate_with(
     let all: Vec<OldApproval> = read_json(&dirs.config, APPROVALS_FILE)?.unwrap_or_default();
     let mut remaining = all.clone();
     let mut units = Vec::new();
+    let mut is_any_waiting = false;
     let mut result = Ok(());
     for login in logins {
-        let is_own = |approval: &OldApproval| {
-            approval.server == login.url || login.later_urls.contains(&approval.server)
-        };
-        let approvals: Vec<&OldApproval> = all.iter().filter(|approval| is_own(approval)).collect();
+        let (approvals, waiting): (Vec<_>, Vec<_>) = all
+            .iter()
+            .filter(|approval| approval.belongs_to(login))
+            .partition(|approval| without_journal(dirs, login, approval).is_none());
+        is_any_waiting |= !waiting.is_empty();
         if approvals.is_empty() {
             continue;
         }
@@ -136,14 +144,14 @@ fn migrate_with(
         match create_device(login).and_then(|data| adopt(dirs, login, &data, &approvals)) {
             Ok(unit) => {
                 units.extend(unit);
-                remaining.retain(|approval| !is_own(approval));
+                remaining.retain(|approval| !approvals.contains(&approval));
             }
             Err(error) => result = Err(error),
         }
     }
 
     // The old unit's link shows that the remaining devices have to be started too.
-    if result.is_ok() {
+    if result.is_ok() && !is_any_waiting {
         remove(&dirs.home.join(ENABLED_UNITS_DIR).join(OLD_UNIT))?;
     }
     if remaining.is_empty() {
@@ -160,6 +168,48 @@ fn migrate_with(
         on_enabled(&unit);
     }
     result
+}
+
+/// Returns the approved folder if it has been synced, but its journal is in no known place. An
+/// approval does not say with which `--data` its schedule ran, so it has to wait for a command that
+/// names that directory. Without its journal, the folder could only start over.
+fn without_journal(
+    dirs: &Directories,
+    login: &RegisteredServer,
+    approval: &OldApproval,
+) -> Option<Folder> {
+    let Entry {
+        folder, has_run, ..
+    } = entry_for(dirs, login, approval)?;
+    // The marker is a file only until a later release syncs the folder.
+    (!has_run && folder.local.join(MARKER_DIR).is_file()).then_some(folder)
+}
+
+/// Describes the scheduled folders of `login` that wait for their journals.
+pub(crate) fn waiting_schedules(login: &RegisteredServer) -> Vec<DeviceFolder> {
+    let Some(dirs) = default_state_root().and_then(Directories::with_approvals) else {
+        return Vec::new();
+    };
+    let describe = |folder: Folder| DeviceFolder {
+        local_path: folder.local.display().to_string(),
+        remote_path: folder.remote_path(),
+        schedule_id: folder.schedule_id().map(str::to_owned),
+        state: FolderState::Failed,
+        reason: Some("its sync state is in another data directory".to_owned()),
+        next_step: Some(format!(
+            "Run `larder folders start` with the --data that its schedule had. If you no longer \
+             need the schedule, remove it from {}.",
+            dirs.config.join(APPROVALS_FILE).display()
+        )),
+    };
+
+    let all: Option<Vec<OldApproval>> = read_json(&dirs.config, APPROVALS_FILE).unwrap_or_default();
+    all.iter()
+        .flatten()
+        .filter(|approval| approval.belongs_to(login))
+        .filter_map(|approval| without_journal(&dirs, login, approval))
+        .map(describe)
+        .collect()
 }
 
 /// Hands `approvals` over to the device in `data`. Returns the device's unit if it was enabled.
