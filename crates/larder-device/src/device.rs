@@ -523,7 +523,7 @@ impl Device {
         // Eviction spares only the chunks of the mirrors that are in the list.
         let _no_eviction = maintenance.lock.acquire();
         let mut known = self.known();
-        let copied = earlier.take_over(maintenance, &self.log_deps, &mut known);
+        let copied = earlier.take_over(maintenance, &self.deps.limiter, &self.log_deps, &mut known);
         // A failed copy has still used up its number.
         self.state.write().known = known;
         copied

@@ -4,6 +4,7 @@ use super::earlier_store::{Destination, EarlierStore, Progress, StoredProject};
 use super::io_error;
 use crate::folders::StoredPath;
 use crate::known_projects::KnownProjects;
+use larder_bandwidth::limit_table::{LimitTable, RateLimits};
 use larder_core::{ChunkId, Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::has_autosaves;
 use larder_store::kv::{Kv, WriteBatch};
@@ -89,6 +90,12 @@ impl<'a> Source<'a> {
 
     pub(super) fn catalog(&self) -> KvCatalog {
         KvCatalog::open_for_salvage(ProjectKv::new(self.store.kv(), self.project.number))
+    }
+
+    /// Returns the store's own limits, which are in the catalog without a project number.
+    pub(super) fn limits(&self) -> Result<RateLimits> {
+        let own = KvCatalog::open_for_salvage(self.store.kv());
+        Ok(LimitTable::load(&own)?.global)
     }
 
     /// Returns true if the store has changes that its server lacks.

@@ -10,6 +10,7 @@ use super::lock;
 use crate::credentials::{RegisteredServer, directory_name};
 use crate::folders::Folder;
 use crate::known_projects::KnownProjects;
+use larder_bandwidth::limiter::Limiter;
 use larder_core::{ChunkId, Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::Maintenance;
 use larder_store::log::LogDeps;
@@ -100,13 +101,14 @@ impl<'a> EarlierPublication<'a> {
     }
 
     /// Makes the store the folder's mirror in `device`, and adds the mirror to `known`, which is
-    /// saved.
+    /// saved. The device's `limiter` gets those limits of the folder that it does not have yet.
     ///
     /// # Errors
     /// `Conflict` while an earlier release is publishing the folder, and errors of both stores.
     pub(crate) fn take_over(
         &self,
         device: &Maintenance,
+        limiter: &Limiter,
         deps: &LogDeps,
         known: &mut KnownProjects,
     ) -> Result<()> {
@@ -123,6 +125,13 @@ impl<'a> EarlierPublication<'a> {
         if known.find_publication(local, project, remote).is_none()
             && let Some(source) = Source::open(&self.store, deps)?
         {
+            // The limits come first, because an interrupted copy is finished without this function.
+            let limits = source.limits()?;
+            limiter.edit(&device.drive, |table| {
+                table.global = table.global.clone().or(limits);
+                Ok(())
+            })?;
+
             let target = Target {
                 data: self.data,
                 store: &device.store,
