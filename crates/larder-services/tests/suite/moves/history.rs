@@ -1,5 +1,7 @@
 //! Tests which files take their history along when they move.
 
+mod recognized;
+
 use super::{Family, WORK, actor, as_mover, name};
 use crate::support::{error_kind, set_role};
 use larder_core::{DAY_NS, DrivePath, ErrorKind, Location, NodeId, Result, Role, SECOND_NS};

@@ -1,0 +1,269 @@
+//! Tests the moves that reach the server as an upload and a deletion.
+
+use crate::moves::{Family, WORK, actor, name};
+use larder_core::{DAY_NS, HOUR_NS, MINUTE_NS, ManifestRoot, NodeId, Result, SECOND_NS, Timestamp};
+use larder_drive::{CopyDepth, WriteTarget};
+use larder_services::{HOME, MoveRecognizer};
+use larder_store::{Durability, Op};
+
+const NONE: [u64; 0] = [];
+
+impl Family {
+    fn mtime(&self, project: &str, path: &str) -> Result<Timestamp> {
+        let node = self.node(project, path).expect("the file exists");
+        Ok(self.drive(project)?.node(node)?.mtime)
+    }
+
+    /// Uploads a file to `work`, as a sync client does.
+    fn upload(&self, user: &str, path: &str, content: &[u8], mtime: Timestamp) -> Result<()> {
+        let mut upload = self.drive(WORK)?.upload();
+        upload.write(content)?;
+        let (parent, name) = self.location(WORK, path);
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: Some(mtime),
+            mode: 0o644,
+        };
+        upload.finish(&actor(user), target).map(drop)
+    }
+
+    fn make_folder(&self, project: &str, path: &str) -> Result<()> {
+        let (parent, name) = self.location(project, path);
+        let drive = self.drive(project)?;
+        drive.make_folder(&actor("ann"), parent, name, 0o755)?;
+        Ok(())
+    }
+
+    fn wait(&self, recognizer: &MoveRecognizer, ns: i64) {
+        self.store.clock.advance(ns);
+        recognizer.examine_settled();
+    }
+}
+
+/// Returns a family in which Ann has saved `trip/letter` twice, and the file's modification time.
+fn with_letter() -> Result<(Family, Timestamp)> {
+    let family = Family::with_folder_in(HOME)?;
+    family.put("ann", HOME, "trip/letter", 1)?;
+    family.save_as("ann", "trip/letter", 2)?;
+    let mtime = family.mtime(HOME, "trip/letter")?;
+    Ok((family, mtime))
+}
+
+#[test]
+fn versions_follow_in_either_order_unless_the_halves_are_far_apart() -> Result<()> {
+    for (is_upload_first, pause_ns, is_move) in [
+        (true, 0, true),
+        (true, 50 * MINUTE_NS, true),
+        (true, 2 * HOUR_NS, false),
+        (false, 0, true),
+        (false, 20 * HOUR_NS, true),
+        (false, 2 * DAY_NS, false),
+    ] {
+        let (family, mtime) = with_letter()?;
+        let recognizer = family.services.recognize_moves();
+        for is_upload in [is_upload_first, !is_upload_first] {
+            if is_upload {
+                family.upload("ann", "renamed", b"xx", mtime)?;
+            } else {
+                family.remove("ann", "trip/letter")?;
+            }
+            family.wait(&recognizer, pause_ns);
+        }
+        family.wait(&recognizer, MINUTE_NS);
+
+        let found = [
+            family.lengths(HOME, "trip/letter")?,
+            family.lengths(WORK, "renamed")?,
+        ];
+        let expected = if is_move {
+            [vec![], vec![1, 2]]
+        } else {
+            [vec![1, 2], vec![2]]
+        };
+        assert_eq!(found, expected, "{is_upload_first} {pause_ns}");
+        assert_eq!(family.mtime(WORK, "renamed")?, mtime);
+    }
+    Ok(())
+}
+
+#[test]
+fn anything_but_a_move_of_the_users_own_file_leaves_the_history_alone() -> Result<()> {
+    for case in [
+        "other content",
+        "other time",
+        "other uploader",
+        "other deleter",
+        "other writer",
+        "more readers",
+        "saved",
+        "copied by the server",
+        "old copy renamed",
+    ] {
+        let (family, mut mtime) = with_letter()?;
+        let work = family.drive(WORK)?;
+        match case {
+            "other time" => mtime.0 += SECOND_NS,
+            "other writer" => {
+                family.put("vic", HOME, "trip/letter", 2)?;
+                family.put("vic", HOME, "trip/letter", 1)?;
+                family.put("ann", HOME, "trip/letter", 2)?;
+                mtime = family.mtime(HOME, "trip/letter")?;
+            }
+            "more readers" => drop(family.share("ann", WORK, "")?),
+            "old copy renamed" => family.upload("ann", "old", b"xx", mtime)?,
+            _ => {}
+        }
+        let before = family.lengths(HOME, "trip/letter")?;
+
+        let recognizer = family.services.recognize_moves();
+        let target = family.location(WORK, "letter");
+        match case {
+            "other content" => family.upload("ann", "letter", b"yy", mtime)?,
+            "other uploader" => family.upload("ben", "letter", b"xx", mtime)?,
+            "old copy renamed" => {
+                work.rename(&actor("ann"), family.location(WORK, "old"), target)?;
+            }
+            "copied by the server" => {
+                let (home, ann) = (family.drive(HOME)?, actor("ann"));
+                let source = family.node(HOME, "trip/letter").expect("the file exists");
+                let mut copier = work.copier_from(&home, &ann);
+                copier.copy(source, CopyDepth::Infinity, target)?;
+            }
+            _ => family.upload("ann", "letter", b"xx", mtime)?,
+        }
+        let deleter = if case == "other deleter" {
+            "ben"
+        } else {
+            "ann"
+        };
+        family.remove(deleter, "trip/letter")?;
+        if case == "saved" {
+            family.wait(&recognizer, SECOND_NS);
+            family.put("ann", HOME, "trip/letter", 3)?;
+        }
+        family.wait(&recognizer, MINUTE_NS);
+
+        let after = family.lengths(HOME, "trip/letter")?;
+        assert!(after.starts_with(&before), "{case}: {after:?}");
+        assert_eq!(family.lengths(WORK, "letter")?, [2], "{case}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_client_that_sends_whole_seconds_must_keep_the_name() -> Result<()> {
+    for (copy, left) in [("letter", vec![]), ("other", vec![2])] {
+        let family = Family::with_folder_in(HOME)?;
+        family.store.clock.advance(SECOND_NS / 3);
+        family.put("ann", HOME, "letter", 2)?;
+        let mtime = family.mtime(HOME, "letter")?;
+        assert_ne!(mtime.nanos(), 0);
+
+        let recognizer = family.services.recognize_moves();
+        family.remove("ann", "letter")?;
+        family.upload("ann", copy, b"xx", Timestamp::new(mtime.secs(), 0))?;
+        family.wait(&recognizer, MINUTE_NS);
+        assert_eq!(family.lengths(HOME, "letter")?, left);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_file_is_recognized_although_its_chunks_differ() -> Result<()> {
+    let (family, mtime) = with_letter()?;
+    let recognizer = family.services.recognize_moves();
+    family.upload("ann", "letter", b"x", mtime)?;
+    let work = family.drive(WORK)?;
+    let copy = work.lookup(NodeId::ROOT, &name("letter"))?;
+    let half = copy.manifest_root().expect("it is a file");
+    let root = ManifestRoot {
+        size_bytes: 2,
+        allocated_bytes: 2,
+        depth: 0,
+        extents: half.extents.repeat(2),
+    };
+    let ops = vec![Op::SetContent {
+        node: copy.id,
+        root,
+        mtime,
+        interim: None,
+        base: None,
+    }];
+    work.commit(&actor("ann"), Vec::new(), ops, Durability::Process)?;
+
+    family.remove("ann", "trip/letter")?;
+    family.wait(&recognizer, MINUTE_NS);
+    assert_eq!(family.lengths(HOME, "trip/letter")?, NONE);
+    Ok(())
+}
+
+#[test]
+fn a_file_that_is_older_than_the_history_follows_only_its_writer() -> Result<()> {
+    for (writer, left) in [("ann", vec![]), ("vic", vec![2])] {
+        let family = Family::with_folder_in(HOME)?;
+        family.put(writer, HOME, "letter", 2)?;
+        let mtime = family.mtime(HOME, "letter")?;
+        family.pass_days(40)?;
+
+        let recognizer = family.services.recognize_moves();
+        family.remove("ann", "letter")?;
+        family.upload("ann", "letter", b"xx", mtime)?;
+        family.wait(&recognizer, MINUTE_NS);
+        assert_eq!(family.lengths(HOME, "letter")?, left, "{writer}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_folder_follows_file_by_file_and_leaves_only_other_peoples_work() -> Result<()> {
+    for (has_other_work, is_one_deletion) in [(false, true), (false, false), (true, true)] {
+        let (family, _) = with_letter()?;
+        family.make_folder(HOME, "trip/empty")?;
+        family.make_folder(HOME, "trip/rome")?;
+        family.put("ann", HOME, "trip/rome/diary", 3)?;
+        family.put("ann", HOME, "trip/.~lock.letter#", 5)?;
+        family.remove("ann", "trip/.~lock.letter#")?;
+        let mut files = vec![("trip/letter", 2), ("trip/rome/diary", 3)];
+        if has_other_work {
+            family.put("vic", HOME, "trip/map", 4)?;
+            files.insert(0, ("trip/map", 4));
+        }
+        let (home, work) = (family.drive(HOME)?, family.drive(WORK)?);
+        let letter = family.node(HOME, "trip/letter").expect("the file exists");
+        let star = home.favorites().set_ops("ann", letter, true)?;
+        home.commit(&actor("ann"), Vec::new(), star, Durability::Process)?;
+
+        let recognizer = family.services.recognize_moves();
+        let mut mtimes = Vec::new();
+        for (path, _) in &files {
+            mtimes.push(family.mtime(HOME, path)?);
+            if !is_one_deletion {
+                family.remove("ann", path)?;
+            }
+        }
+        family.remove("ann", "trip")?;
+        for folder in ["trip", "trip/empty", "trip/rome"] {
+            family.make_folder(WORK, folder)?;
+        }
+        for ((path, len), mtime) in files.into_iter().zip(mtimes) {
+            family.upload("ann", path, &vec![b'x'; len], mtime)?;
+            family.wait(&recognizer, MINUTE_NS);
+        }
+
+        assert_eq!(family.lengths(WORK, "trip/letter")?, [1, 2]);
+        for path in ["trip/letter", "trip/rome/diary"] {
+            assert_eq!(family.lengths(HOME, path)?, NONE, "{path}");
+        }
+        let starred = Vec::from_iter(family.node(WORK, "trip/letter"));
+        assert_eq!(work.favorites().list("ann")?, starred);
+        if has_other_work {
+            assert_eq!(family.lengths(HOME, "trip/map")?, [4]);
+        } else {
+            assert_eq!(family.deleted_count(HOME)?, 0, "{is_one_deletion}");
+            assert_eq!(home.catalog().counts()?.allocated_bytes, 0);
+        }
+    }
+    Ok(())
+}
