@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The file that stores the range and its reserved blocks.
 const RANGE_FILE: &str = "range";
@@ -25,6 +25,11 @@ impl SharedIds {
     /// Creates an allocator backed by `folder`, which need not exist yet.
     pub fn new(folder: PathBuf) -> Self {
         Self(folder)
+    }
+
+    /// Returns the directory, which exists once an id has been reserved.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.0
     }
 
     /// Reserves a block of ids. If no block is free, calls `new_range` to request another range.

@@ -12,7 +12,7 @@ use crate::location::{Location, is_local_path, two_meanings_error};
 use crate::output::count;
 use crate::progress::Bar;
 use crate::project_path::ProjectPath;
-use crate::sync_state::{own_files, shared_ids};
+use crate::sync_state::{own_files, shared_ids, state_directory};
 use clap::Args;
 use larder_client::HttpOrigin;
 use larder_client::transfer::{
@@ -23,8 +23,8 @@ use larder_drive::Clock;
 use larder_policy::Direction;
 use larder_services::{HOME, Scopes};
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
-use larder_system::random;
 use larder_system::shell::shell_quote;
+use larder_system::{paths, random};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -188,6 +188,7 @@ impl CopyArgs {
             origin.project_id()?
         };
         let ids = &shared_ids(output.context, login_id, &project_id)?;
+        let state_dir = state_directory(output.context).ok_or_else(paths::no_home_error)?;
 
         let on_event = &|event: UploadEvent<'_>| match event {
             UploadEvent::Uploaded {
@@ -210,6 +211,7 @@ impl CopyArgs {
             UploadEvent::Ignored(_) => {
                 output.ignored_count.fetch_add(1, Ordering::Relaxed);
             }
+            UploadEvent::Warning(warning) => output.warn(&warning),
             UploadEvent::Skipped(file, error) => {
                 output.skipped(&file.display().to_string(), &error)
             }
@@ -222,6 +224,7 @@ impl CopyArgs {
             ids,
             own_files: &own_files(output.context),
             obeys_ignore_files: !self.no_ignore,
+            state_dir: &state_dir,
             clock: Clock::system(),
             random: random::fill,
             on_event,
@@ -394,19 +397,19 @@ impl Output<'_> {
     }
 
     fn skipped(&self, path: &str, error: &Error) {
-        self.has_skipped.store(true, Ordering::Relaxed);
         // The message of an I/O error only repeats the path.
         let reason = match std::error::Error::source(error) {
             Some(cause) => cause.to_string(),
             None => error.to_string(),
         };
-        self.bar.suspend(|| {
-            eprintln!(
-                "larder: skipped {}: {}",
-                escape::line(path),
-                escape::line(&reason)
-            )
-        });
+        self.warn(&format!("skipped {path}: {reason}"));
+    }
+
+    /// Says why something was left out.
+    fn warn(&self, message: &str) {
+        self.has_skipped.store(true, Ordering::Relaxed);
+        self.bar
+            .suspend(|| eprintln!("larder: {}", escape::line(message)));
     }
 }
 

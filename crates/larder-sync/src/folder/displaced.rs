@@ -245,7 +245,8 @@ impl<'a> CopiedMoves<'a> {
     }
 }
 
-/// Returns the renames of a round in which nothing is left to park.
+/// Returns the renames of a round in which nothing is left to park. The ignore patterns follow the
+/// folders that the server has moved, so that those can move with their excluded items.
 pub(super) fn plan_renames(
     rows: &Rows,
     synced: &BTreeMap<TreePath, CommonState>,
@@ -259,7 +260,11 @@ pub(super) fn plan_renames(
 
     // If another device has parked a folder, the ignored and unsent files here keep their paths.
     let mut actions = detect_renames(rows, &|from, to| {
-        original_path(rows, synced, to).is_none() && filter.may_move(root, from, to)
+        if original_path(rows, synced, to).is_some() {
+            return false;
+        }
+        filter.ignore_files.follow_rename(from, to);
+        filter.may_move(root, from, to)
     });
     if actions.is_empty() {
         actions = backup_renames(rows);

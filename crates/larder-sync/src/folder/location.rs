@@ -104,6 +104,11 @@ impl PairLocation {
         Disk::new(data_dir.to_owned(), None).replace(LOCATION_FILE, &json)
     }
 
+    /// Returns where the last run has found the server's folder.
+    pub fn last_path(&self) -> Option<&DrivePath> {
+        self.paths.0.last()
+    }
+
     /// Returns true if a run has found the server's folder at `path`.
     pub fn has_had(&self, path: &DrivePath) -> bool {
         self.paths.0.contains(path)

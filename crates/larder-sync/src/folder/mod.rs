@@ -21,8 +21,8 @@
 //!   `names` handles name collisions on case-insensitive or normalizing file systems.
 //! - `scanner` reads local folders for `scan` and `tree`, and schedules the scans.
 //! - `tree` lists published folders, and `upload` copies files to the server once, for
-//!   `larder copy`. `originals` verifies and deletes the local files of a move, and
-//!   `upload_filter` applies the ignore files to a copy.
+//!   `larder copy`. `originals` verifies and deletes the local files of a move,
+//!   `upload_filter` applies the ignore files to a copy, and `upload_record` recognizes a repeat.
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
@@ -68,6 +68,7 @@ mod unsent;
 mod uplink;
 mod upload;
 mod upload_filter;
+mod upload_record;
 mod writer;
 
 pub use conflicts::{

@@ -1,7 +1,7 @@
 //! Copies local files and folders to the server once, with the batches of folder sync but without
 //! its state.
 //!
-//! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks
+//! No progress is recorded on disk. An interrupted upload resumes because the server keeps the chunks
 //! that it has received. A move is an upload that deletes the originals after each batch.
 //!
 //! A one-way folder sync could not do this job, because it would put a marker and a trash into a
@@ -17,6 +17,7 @@ use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::uplink::Uplink;
 use super::upload_filter::{UploadFilter, ignore_file_error};
+use super::upload_record::CopiedFolders;
 use super::writer::{FOLDER_MODE, ServerWriter, confirmation_step, node_name};
 use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
 use crate::parallel::{group_by_size, parallel_map};
@@ -31,7 +32,7 @@ use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, Ite
 use larder_rest_proto::{TransferCause, TransferDirection};
 use parking_lot::Mutex;
 use rustix::fs::FileType;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
@@ -46,6 +47,10 @@ const EXECUTABLE: u16 = 0o111;
 
 /// Items are compared without their extended attributes. A move reads those separately.
 const COMPARE_XATTRS: bool = false;
+
+/// The reason for skipping a folder whose name belongs to a shared folder.
+const LINKED_FOLDER: &str = "the project has a folder with this name, whose share link would show \
+    your files; rename yours, or copy its contents with that folder as the destination";
 
 /// The nodes on the server that an upload may touch, by their path in the project.
 type RemoteNodes = HashMap<TreePath, NodeWithXattrs>;
@@ -70,6 +75,8 @@ pub enum UploadEvent<'a> {
     Skipped(&'a Path, Error),
     /// An ignore file excludes an item inside one of the sources.
     Ignored(&'a Path),
+    /// An ignore file is missing, and its last patterns have been applied.
+    Warning(String),
 }
 
 /// The dependencies of an [`Upload`].
@@ -82,6 +89,8 @@ pub struct UploadDeps<'a> {
     pub own_files: &'a OwnFiles,
     /// Whether to leave out what `.larderignore` files exclude. Those files stay in any case.
     pub obeys_ignore_files: bool,
+    /// The directory that remembers the ignore files of earlier uploads.
+    pub state_dir: &'a Path,
     /// Lists the files, and says which of them are paused or canceled.
     pub transfers: &'a LocalTransfers,
     /// The source of time.
@@ -181,7 +190,7 @@ impl<'a> Upload<'a> {
         let mut root = LocalRoot::open(Path::new("/"), unused_trash_name, Arc::default())?;
         root.may_cross_mounts = true;
         let is_move = check.is_some();
-        let mut filter = UploadFilter::new(&root, deps.obeys_ignore_files);
+        let mut filter = UploadFilter::open(&root, deps.state_dir, deps.obeys_ignore_files)?;
         // This is a stack, so the sources are pushed in reverse.
         let mut found = Vec::new();
         for shown in sources.iter().rev() {
@@ -281,6 +290,9 @@ impl<'a> Upload<'a> {
             }
             pending.insert(path, source);
         }
+        for warning in filter.finish()? {
+            (deps.on_event)(UploadEvent::Warning(warning));
+        }
 
         Ok(Self {
             deps,
@@ -351,7 +363,7 @@ impl<'a> Upload<'a> {
 
             // Fail early without write access, instead of reading every file for nothing.
             round.writer.reserve_id()?;
-            round.make_folders(&sources)?;
+            round.prepare_folders(&sources)?;
             round.send_files(&sources, &advance)?;
 
             let paused = std::mem::take(round.paused.get_mut());
@@ -437,10 +449,45 @@ struct UploadRound<'a> {
 }
 
 impl UploadRound<'_> {
-    /// Creates the destination and the folders among `sources`, unless they exist.
-    fn make_folders(&mut self, sources: &BTreeMap<TreePath, Source>) -> Result<()> {
+    /// Finds or creates the folders that receive files. The user has chosen the destination, but
+    /// not a folder in it that merely has the name of a source, and that has a link.
+    fn prepare_folders(&mut self, sources: &BTreeMap<TreePath, Source>) -> Result<()> {
+        let folders = sources.iter().filter(|(_, source)| source.is_folder());
+        if folders.clone().next().is_none() {
+            return self.make_folders(sources, &HashSet::new());
+        }
+
+        let copied = CopiedFolders::read(self.upload.deps.ids.dir())?;
+        let mut others = Vec::new();
+        for (path, source) in folders.clone() {
+            if let Some(found) = self.remote.get(path)
+                && !copied.contains(&source.absolute, found.node.id)
+            {
+                others.push(found.node.id);
+            }
+        }
+        self.make_folders(sources, &self.writer.origin.linked(&others)?)?;
+
+        let copies = folders
+            .filter_map(|(path, source)| Some((&source.absolute[..], *self.folders.get(path)?)));
+        // A full disk must not keep the user from moving files away.
+        if let Err(error) = copied.add(copies) {
+            tracing::warn!(%error, "cannot remember the copied folders");
+        }
+        Ok(())
+    }
+
+    /// Creates the destination and the folders among `sources`, unless they exist. Skips the sources
+    /// that would be merged into one of the `linked` folders.
+    fn make_folders(
+        &mut self,
+        sources: &BTreeMap<TreePath, Source>,
+        linked: &HashSet<NodeId>,
+    ) -> Result<()> {
         let mut path = TreePath::new();
-        let mut wanted = vec![(path.clone(), FOLDER_MODE)];
+        self.folders
+            .insert(path.clone(), self.remote[&path].node.id);
+        let mut wanted = Vec::new();
         for name in self.upload.to.names() {
             path = join(&path, name.as_bytes());
             wanted.push((path.clone(), FOLDER_MODE));
@@ -453,18 +500,20 @@ impl UploadRound<'_> {
         let mut paths = Vec::new();
         let mut entries = Vec::new();
         for (path, mode) in wanted {
-            if let Some(found) = self.remote.get(&path) {
-                if found.node.is_folder() {
-                    self.folders.insert(path, found.node.id);
-                } else {
-                    let message = "it is not a folder on the server";
-                    self.fail(&path, Error::new(ErrorKind::NotADirectory, message))?;
-                }
-                continue;
-            }
             let Some(&parent) = self.folders.get(parent(&path)) else {
                 continue;
             };
+            if let Some(found) = self.remote.get(&path) {
+                if !found.node.is_folder() {
+                    let message = "it is not a folder on the server";
+                    self.fail(&path, Error::new(ErrorKind::NotADirectory, message))?;
+                } else if linked.contains(&found.node.id) {
+                    self.fail(&path, Error::unsupported(LINKED_FOLDER))?;
+                } else {
+                    self.folders.insert(path, found.node.id);
+                }
+                continue;
+            }
 
             let name_and_xattrs = node_name(&path).and_then(|name| match sources.get(&path) {
                 Some(source) => Ok((name, self.xattrs(source)?)),

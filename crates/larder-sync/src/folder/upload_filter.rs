@@ -1,5 +1,5 @@
-//! Applies the ignore files to the sources of an [`Upload`](super::Upload). An upload has no state,
-//! so only the files that exist now apply.
+//! Applies the ignore files to the sources of an [`Upload`](super::Upload). All of a user's
+//! uploads share one memory, so that the patterns of a file that disappears still apply.
 //!
 //! Paths are absolute, and the root is the root directory.
 
@@ -8,12 +8,21 @@ use super::root::LocalRoot;
 use larder_core::{Error, Result};
 use larder_policy::folder_sync::path::{ancestors, name};
 use larder_policy::folder_sync::{ItemId, TreePath};
+use larder_store::log::Disk;
 use rustix::fs::FileType;
 use std::collections::HashSet;
+use std::fs::File;
+use std::path::Path;
+
+/// The file in the state directory that remembers the ignore files.
+const COPY_MEMORY_FILE: &str = "copy-ignore-files.json";
+/// The file that is locked while [`COPY_MEMORY_FILE`] is replaced.
+const COPY_LOCK_FILE: &str = "copy.lock";
 
 /// Decides which local items an upload leaves out.
 pub(super) struct UploadFilter<'a> {
     root: &'a LocalRoot,
+    state_dir: &'a Path,
     /// `None` if the user wants the ignored items too.
     ignore_files: Option<IgnoreFiles>,
     /// The folders above the sources whose ignore files have been read.
@@ -21,12 +30,45 @@ pub(super) struct UploadFilter<'a> {
 }
 
 impl<'a> UploadFilter<'a> {
-    pub(super) fn new(root: &'a LocalRoot, obeys_ignore_files: bool) -> Self {
-        Self {
-            root,
-            ignore_files: obeys_ignore_files.then(IgnoreFiles::default),
-            entered: HashSet::new(),
+    pub(super) fn open(
+        root: &'a LocalRoot,
+        state_dir: &'a Path,
+        obeys_ignore_files: bool,
+    ) -> Result<Self> {
+        let mut ignore_files = None;
+        if obeys_ignore_files {
+            ignore_files = Some(IgnoreFiles::open(state_dir.join(COPY_MEMORY_FILE))?);
         }
+        Ok(Self {
+            root,
+            state_dir,
+            ignore_files,
+            entered: HashSet::new(),
+        })
+    }
+
+    /// Remembers the ignore files that have been read. Returns a warning for each that is missing.
+    pub(super) fn finish(self) -> Result<Vec<String>> {
+        let Some(files) = self.ignore_files.filter(|files| !files.is_empty()) else {
+            return Ok(Vec::new());
+        };
+
+        let save = || {
+            Disk::new(self.state_dir.to_owned(), None).create_root()?;
+            let path = self.state_dir.join(COPY_LOCK_FILE);
+            let io_error = |e| Error::io(path.display().to_string(), e);
+            let lock = File::create(&path).map_err(io_error)?;
+            lock.lock().map_err(io_error)?;
+            files.save_shared(self.root)
+        };
+        match save() {
+            // The user may be moving files away to make room.
+            Err(error) if error.kind().is_full() => {
+                tracing::warn!(%error, "cannot remember the ignore files");
+            }
+            saved => saved?,
+        }
+        Ok(files.warnings(self.root))
     }
 
     /// Checks a source that the user has named, which a shell's wildcard may have done for them.

@@ -2,9 +2,10 @@
 
 use super::memory::Memory;
 use super::patterns::Patterns;
+use super::renames::NamedFolders;
 use crate::folder::entry::is_known_id;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
-use larder_policy::folder_sync::path::{ancestors, join};
+use larder_policy::folder_sync::path::{ancestors, is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ const MAX_FILES: usize = 10_000;
 /// Maximum total size of those files.
 const MAX_TOTAL_BYTES: usize = 16 << 20;
 /// Beyond this many, the patterns of deleted folders are forgotten.
-const MAX_DELETED_FOLDERS: usize = 1000;
+pub(super) const MAX_DELETED_FOLDERS: usize = 1000;
 /// A name that only a pattern for every name matches.
 pub(super) const ANY_NAME: &[u8] = b"\x01";
 
@@ -23,8 +24,8 @@ pub(super) struct KnownFiles {
     pub(super) by_folder: BTreeMap<TreePath, KnownFile>,
     /// The folders above the top folder, nearest first, each with the path from there to the top.
     pub(super) above: Vec<(TreePath, TreePath)>,
-    /// The folders that have left their paths, by id. Each has its former path and its patterns.
-    pub(super) departed: HashMap<ItemId, (TreePath, Arc<Content>)>,
+    /// The folders that have left their paths, by id. Each has its former path and its file.
+    pub(super) departed: HashMap<ItemId, (TreePath, KnownFile)>,
     /// See [`IgnoreFiles::adopt_published`](super::IgnoreFiles::adopt_published).
     pub(super) adopted_at: Option<Timestamp>,
     /// What the memory file contains, if it exists.
@@ -37,12 +38,13 @@ pub(super) struct KnownFile {
     pub(super) content: Arc<Content>,
     pub(super) folder_id: ItemId,
     pub(super) presence: Presence,
+    pub(super) folders: NamedFolders,
 }
 
 pub(super) struct Content {
     pub(super) text: String,
     hash: u64,
-    patterns: Patterns,
+    pub(super) patterns: Patterns,
 }
 
 /// What the last attempt to read an ignore file has found.
@@ -65,6 +67,18 @@ impl Content {
             text,
             patterns,
         })
+    }
+}
+
+impl KnownFile {
+    /// Like [`Patterns::excludes`], but an item stays excluded if a folder above it is renamed.
+    fn excludes(&self, path: &[u8], is_folder: bool) -> Option<bool> {
+        let patterns = &self.content.patterns;
+        let mut former_paths = self.folders.former_paths(path);
+        if former_paths.any(|former| patterns.excludes(&former, is_folder) == Some(true)) {
+            return Some(true);
+        }
+        patterns.excludes(path, is_folder)
     }
 }
 
@@ -97,27 +111,64 @@ impl KnownFiles {
         if self.by_folder.is_empty() {
             return None;
         }
-        let patterns_in = |folder: &[u8]| {
+        let file_in = |folder: &[u8]| {
             let file = self.by_folder.get(folder)?;
-            counts(folder, file).then_some(&file.content.patterns)
+            counts(folder, file).then_some(file)
         };
 
         for folder in ancestors(path).chain([&b""[..]]) {
-            if let Some(patterns) = patterns_in(folder)
-                && let Some(is_excluded) = patterns.excludes(relative(path, folder), is_folder)
+            if let Some(file) = file_in(folder)
+                && let Some(is_excluded) = file.excludes(relative(path, folder), is_folder)
             {
                 return Some((folder, is_excluded));
             }
         }
         for (folder, top) in &self.above {
-            if let Some(patterns) = patterns_in(folder)
-                && let Some(is_excluded) = patterns.excludes(&join(top, path), is_folder)
-                && !is_overruled(patterns, top)
+            if let Some(file) = file_in(folder)
+                && let Some(is_excluded) = file.excludes(&join(top, path), is_folder)
+                && !is_overruled(&file.content.patterns, top)
             {
                 return Some((folder, is_excluded));
             }
         }
         None
+    }
+
+    /// Records that a scan has found the folder with `id` at `path`.
+    pub(super) fn enter_named_folder(&mut self, path: &[u8], id: ItemId) {
+        for (folder, path) in self.files_above(path) {
+            if let Some(file) = self.by_folder.get_mut(&folder) {
+                file.folders.enter(&file.content.patterns, &path, id);
+            }
+        }
+    }
+
+    /// Makes the patterns above both paths follow the folder `from` to `to`.
+    pub(super) fn follow_rename(&mut self, from: &[u8], to: &[u8]) {
+        let sources = self.files_above(from);
+        for (folder, to) in self.files_above(to) {
+            if let Some(from) = sources.get(&folder)
+                && let Some(file) = self.by_folder.get_mut(&folder)
+            {
+                file.folders.follow(&file.content.patterns, from, &to);
+            }
+        }
+    }
+
+    /// Returns the folders whose files apply to the subfolder `path`, each with the path from there.
+    fn files_above(&self, path: &[u8]) -> BTreeMap<TreePath, TreePath> {
+        let mut found = BTreeMap::new();
+        for folder in ancestors(path).chain([&b""[..]]) {
+            if self.by_folder.contains_key(folder) && is_below(path, folder) {
+                found.insert(folder.to_vec(), relative(path, folder).to_vec());
+            }
+        }
+        for (folder, top) in &self.above {
+            if self.by_folder.contains_key(folder) && !path.is_empty() {
+                found.insert(folder.clone(), join(top, path));
+            }
+        }
+        found
     }
 
     /// Returns true if the subfolder `folder` is excluded, or is in an excluded folder.
@@ -145,7 +196,10 @@ impl KnownFiles {
         };
         let is_broken = file.presence == Presence::Broken;
         let flags = [is_broken, self.is_overlooked(file)].map(u8::from);
-        let hashed = [&file.content.hash.to_be_bytes()[..], &flags, folder].concat();
+        let mut hashed = [&file.content.hash.to_be_bytes()[..], &flags, folder].concat();
+        for rename in &file.folders.renames {
+            hashed.extend([&[0][..], &rename.named, &[0], &rename.current].concat());
+        }
         ChunkId::from_body(&hashed).prefix()
     }
 
@@ -156,7 +210,7 @@ impl KnownFiles {
         };
         let is_replaced = folder_id.is_some_and(|id| id != file.folder_id);
         if (is_replaced || presence == Presence::FolderGone) && is_known_id(file.folder_id) {
-            let departed = (folder.to_vec(), file.content.clone());
+            let departed = (folder.to_vec(), file.clone());
             self.departed.insert(file.folder_id, departed);
         }
         file.folder_id = folder_id.unwrap_or(file.folder_id);
@@ -174,26 +228,27 @@ impl KnownFiles {
             content: Content::new(String::new(), Patterns::empty()),
             folder_id: ItemId::default(),
             presence: Presence::Broken,
+            folders: NamedFolders::default(),
         });
         file.presence = Presence::Broken;
     }
 
     /// If the folder with the id `folder_id` has moved to `folder`, moves its patterns along.
     pub(super) fn follow_move(&mut self, folder: &[u8], folder_id: ItemId) {
-        let Some((from, content)) = self.departed.remove(&folder_id) else {
+        let Some((from, moved)) = self.departed.remove(&folder_id) else {
             return;
         };
         let is_left_behind = self.by_folder.get(&from).is_some_and(|file| {
-            Arc::ptr_eq(&file.content, &content) && !matches!(file.presence, Presence::Present(_))
+            Arc::ptr_eq(&file.content, &moved.content)
+                && !matches!(file.presence, Presence::Present(_))
         });
         if is_left_behind {
             self.by_folder.remove(&from);
         }
 
         let file = KnownFile {
-            content,
-            folder_id,
             presence: Presence::Unknown,
+            ..moved
         };
         self.by_folder.insert(folder.to_vec(), file);
     }

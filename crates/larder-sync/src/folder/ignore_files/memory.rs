@@ -1,5 +1,6 @@
 //! Stores the last text of each ignore file, so that its patterns outlive the file and a restart.
 
+use super::renames::NamedFolders;
 use larder_core::{Error, Result, Timestamp};
 use larder_policy::folder_sync::ItemId;
 use larder_store::log::Disk;
@@ -13,7 +14,7 @@ pub(in crate::folder) const IGNORE_MEMORY_FILE: &str = "ignore-files.json";
 /// remembers its ignore files.
 pub const IGNORE_MEMORY_DIR: &str = "ignore-files";
 
-/// The ignore files that apply to one synced, published or shown folder.
+/// The ignore files that apply to one synced, published or shown folder, or to a user's copies.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Memory {
     /// The files by the path of their folder, in which bytes that are not UTF-8 are written as
@@ -28,6 +29,8 @@ pub(super) struct Memory {
 pub(super) struct RememberedFile {
     pub(super) text: String,
     pub(super) folder_id: ItemId,
+    #[serde(default)]
+    pub(super) folders: NamedFolders,
 }
 
 impl Memory {

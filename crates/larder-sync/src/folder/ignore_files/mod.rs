@@ -9,11 +9,13 @@
 //!
 //! - `patterns` parses and matches the lines of a file, and `file` reads it.
 //! - `known` decides which file applies to a path, and `memory` stores the files across restarts.
+//! - `renames` makes patterns follow the folders on their paths.
 
 mod file;
 mod known;
 mod memory;
 mod patterns;
+mod renames;
 
 pub(super) use file::{IGNORE_FILE, MAX_IGNORE_FILE_BYTES, is_ignore_file};
 pub(super) use known::relative;
@@ -24,13 +26,16 @@ pub(super) use patterns::{Patterns, pattern_for};
 use super::entry::EntryStat;
 use super::root::LocalRoot;
 use file::{Found, check_spelling, is_misspelled};
-use known::{ANY_NAME, Content, KnownFile, KnownFiles, Presence, is_above, is_subfolder};
+use known::{
+    ANY_NAME, Content, KnownFile, KnownFiles, MAX_DELETED_FOLDERS, Presence, is_above, is_subfolder,
+};
 use larder_core::{Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
-use larder_policy::folder_sync::path::{ancestors, is_below, rebase};
+use larder_policy::folder_sync::path::{ancestors, rebase};
 use larder_policy::folder_sync::{ItemId, TreePath};
 use memory::{Memory, RememberedFile};
 use parking_lot::RwLock;
+use renames::{FolderRename, is_within};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -58,10 +63,12 @@ impl IgnoreFiles {
         let mut known = KnownFiles::default();
         if let Some(memory) = Memory::read(&memory_file)? {
             let shown = memory_file.display().to_string();
-            for (folder, RememberedFile { text, folder_id }) in &memory.files {
+            for (folder, remembered) in &memory.files {
+                let text = &remembered.text;
                 let file = KnownFile {
                     content: Content::new(text.clone(), Patterns::parse(&shown, text, None)?),
-                    folder_id: *folder_id,
+                    folder_id: remembered.folder_id,
+                    folders: remembered.folders.clone(),
                     presence: Presence::Unknown,
                 };
                 known.by_folder.insert(unescape_bytes(folder)?, file);
@@ -95,6 +102,7 @@ impl IgnoreFiles {
             let remembered = RememberedFile {
                 text: file.content.text.clone(),
                 folder_id: file.folder_id,
+                folders: file.folders.clone(),
             };
             memory.files.insert(escape_bytes(folder), remembered);
         }
@@ -104,6 +112,31 @@ impl IgnoreFiles {
             known.saved = Some(memory);
         }
         Ok(())
+    }
+
+    /// Like [`IgnoreFiles::save`], for a memory file that other processes write too, and whose
+    /// folders are never [refreshed](IgnoreFiles::refresh). The caller must hold a lock.
+    pub(super) fn save_shared(&self, root: &LocalRoot) -> Result<()> {
+        let Some(path) = &self.memory_file else {
+            return Ok(());
+        };
+        let latest = Self::open(path.clone())?.state.into_inner();
+
+        let mut known = self.state.write();
+        known.saved = latest.saved;
+        for (folder, file) in latest.by_folder {
+            let has_read =
+                (known.by_folder.get(&folder)).is_some_and(|own| own.presence != Presence::Unknown);
+            if !has_read {
+                known.by_folder.insert(folder, file);
+            }
+        }
+        if known.by_folder.len() > MAX_DELETED_FOLDERS {
+            let files = &mut known.by_folder;
+            files.retain(|folder, _| !is_absent(&local_path(root, folder)));
+        }
+        drop(known);
+        self.save()
     }
 
     /// Records that items were published before `now` by a scan that may have read only the top
@@ -144,10 +177,19 @@ impl IgnoreFiles {
         for folder in subfolders {
             let _ = self.read(root, &folder);
         }
+
+        // A rename ends with its folder, or with the last pattern that needs it.
+        for (folder, file) in &mut self.state.write().by_folder {
+            file.folders.renames.retain(|rename| {
+                let current = local_path(root, folder).join(OsStr::from_bytes(&rename.current));
+                file.content.patterns.lead_through(&rename.named) && !is_absent(&current)
+            });
+        }
         Ok(())
     }
 
-    /// Reads the file of a folder that has just been listed, if `names` includes one.
+    /// Reads the file of a folder that has just been listed, if `names` includes one. If the folder
+    /// has been renamed, the patterns above it follow.
     ///
     /// # Errors
     /// `Invalid` or `TooLarge` if the file cannot work.
@@ -158,7 +200,8 @@ impl IgnoreFiles {
         id: ItemId,
         names: &[Vec<u8>],
     ) -> Result<()> {
-        let known = self.state.read();
+        let mut known = self.state.write();
+        known.enter_named_folder(folder, id);
         let is_known = known.by_folder.contains_key(folder) || known.departed.contains_key(&id);
         drop(known);
         if !is_known && !names.iter().any(|name| is_ignore_file(name)) {
@@ -172,6 +215,11 @@ impl IgnoreFiles {
         }
         drop(known);
         self.read(root, folder)
+    }
+
+    /// Makes the patterns follow the folder `from`, which the server has moved to `to`.
+    pub(super) fn follow_rename(&self, from: &[u8], to: &[u8]) {
+        self.state.write().follow_rename(from, to);
     }
 
     /// Looks for changes to the files that apply to the entries of `folders`. Returns true if that
@@ -272,13 +320,16 @@ impl IgnoreFiles {
                 Content::new(text, patterns)
             }
         };
+        let presence = Presence::Present(token);
+        let mut known = self.state.write();
+        known.update(folder, presence, Some(folder_id));
+        let earlier = known.by_folder.remove(folder);
         let file = KnownFile {
             content,
             folder_id,
-            presence: Presence::Present(token),
+            presence,
+            folders: earlier.map(|file| file.folders).unwrap_or_default(),
         };
-        let mut known = self.state.write();
-        known.update(folder, file.presence, Some(folder_id));
         known.by_folder.insert(folder.to_vec(), file);
         Ok(())
     }
@@ -318,7 +369,6 @@ impl IgnoreFiles {
         is_folder: bool,
         (from, to): (&[u8], &[u8]),
     ) -> bool {
-        let is_within = |folder: &[u8], top: &[u8]| folder == top || is_below(folder, top);
         let known = self.state.read();
         let inside = known.decide(path, is_folder, |folder, file| {
             is_within(folder, from) && matches!(file.presence, Presence::Present(_))
@@ -356,7 +406,8 @@ impl IgnoreFiles {
     }
 
     /// Returns a warning for each file that is missing, and whose patterns therefore still apply,
-    /// and one for a file above that excludes the contents of the top folder.
+    /// for each renamed folder that patterns follow, and for a file above that excludes the contents
+    /// of the top folder.
     pub(super) fn warnings(&self, root: &LocalRoot) -> Vec<String> {
         let mut warnings = Vec::new();
         let known = self.state.read();
@@ -367,6 +418,17 @@ impl IgnoreFiles {
                      empty one to include the items that it excluded",
                     local_path(root, folder).join(IGNORE_FILE).display()
                 ));
+            }
+
+            for FolderRename { named, current } in &file.folders.renames {
+                if !file.content.patterns.lead_through(current) {
+                    let [named, current] = [named, current].map(|it| String::from_utf8_lossy(it));
+                    warnings.push(format!(
+                        "{} has patterns for {named}, which was renamed to {current}, so they apply \
+                         there too; change them to the new path, or remove them to include the items",
+                        local_path(root, folder).join(IGNORE_FILE).display()
+                    ));
+                }
             }
         }
         drop(known);
@@ -418,6 +480,11 @@ fn folders_above(top: &Path) -> Vec<(TreePath, TreePath)> {
     folders
         .filter_map(|folder| Some((bytes(folder), bytes(top.strip_prefix(folder).ok()?))))
         .collect()
+}
+
+fn is_absent(path: &Path) -> bool {
+    let found = path.symlink_metadata();
+    found.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
 }
 
 fn local_path(root: &LocalRoot, folder: &[u8]) -> PathBuf {

@@ -19,12 +19,19 @@ use unicode_normalization::UnicodeNormalization;
 type Translation<T> = std::result::Result<T, &'static str>;
 
 /// The patterns of one file.
-pub(in crate::folder) struct Patterns(Gitignore);
+pub(in crate::folder) struct Patterns {
+    items: Gitignore,
+    /// Matches the folders on the paths of the patterns, such as `a` and `a/b` for `a/b/*.key`.
+    folders: Gitignore,
+}
 
 impl Patterns {
     /// Returns a list without patterns.
     pub(in crate::folder) fn empty() -> Self {
-        Self(Gitignore::empty())
+        Self {
+            items: Gitignore::empty(),
+            folders: Gitignore::empty(),
+        }
     }
 
     /// Parses `text`, whose patterns are relative to the local `folder`. Errors call it `file`.
@@ -40,6 +47,7 @@ impl Patterns {
         // Editors on Windows may start the file with a byte order mark, which git skips too.
         let text = text.trim_start_matches('\u{feff}');
         let mut builder = GitignoreBuilder::new("");
+        let mut folder_globs = BTreeSet::new();
         for (line, number) in text.split('\n').zip(1_u32..) {
             let line = line.strip_suffix('\r').unwrap_or(line);
             let error = |reason| Error::invalid(format!("line {number} of {file} {reason}"));
@@ -53,25 +61,43 @@ impl Patterns {
                 if let Some(glob) = translate(&form).map_err(error)? {
                     let added = builder.add_line(Some(position.clone()), &glob);
                     added.map_err(|_| error("is not a valid pattern"))?;
+                    folder_globs.extend(folders_on_path(&glob).map(str::to_owned));
                 }
             }
         }
 
-        let matcher = builder.build();
-        matcher
-            .map(Self)
-            .map_err(|_| Error::invalid(format!("{file} has too many patterns")))
+        let mut folders = GitignoreBuilder::new("");
+        for glob in folder_globs {
+            // A slash between brackets separates no folders, and leaves an invalid pattern.
+            let _ = folders.add_line(None, &glob);
+        }
+        match (builder.build(), folders.build()) {
+            (Ok(items), Ok(folders)) => Ok(Self { items, folders }),
+            _ => Err(Error::invalid(format!("{file} has too many patterns"))),
+        }
     }
 
     /// Returns true if there are no patterns.
     pub(in crate::folder) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.items.is_empty()
+    }
+
+    /// Returns true if a pattern has the name of `folder` on its path, so that a rename of the folder
+    /// could expose items.
+    pub(super) fn lead_through(&self, folder: &[u8]) -> bool {
+        let matches = |path: &[u8]| {
+            !self
+                .folders
+                .matched(OsStr::from_bytes(path), true)
+                .is_none()
+        };
+        matches(folder) || (!folder.is_ascii() && matches(&composed(folder)))
     }
 
     /// Returns whether the last pattern that matches `path` excludes it, or `None` if none matches.
     /// Composed and decomposed accents count as the same.
     pub(in crate::folder) fn excludes(&self, path: &[u8], is_folder: bool) -> Option<bool> {
-        let find = |path: &[u8]| match self.0.matched(OsStr::from_bytes(path), is_folder) {
+        let find = |path: &[u8]| match self.items.matched(OsStr::from_bytes(path), is_folder) {
             Match::None => None,
             Match::Ignore(glob) | Match::Whitelist(glob) => Some(glob),
         };
@@ -106,6 +132,15 @@ pub(in crate::folder) fn pattern_for(path: &[u8]) -> String {
         pattern += &"?".repeat(chunk.invalid().len());
     }
     pattern
+}
+
+/// Returns a pattern for each folder that the translated pattern `glob` names on its path.
+fn folders_on_path(glob: &str) -> impl Iterator<Item = &str> {
+    let slashes = glob.trim_end_matches('/').match_indices('/');
+    slashes.map(|(end, _)| &glob[..end]).filter(|folder| {
+        let has_name = !folder.ends_with("/*") && !folder.ends_with("/**");
+        folder.starts_with('/') && has_name
+    })
 }
 
 /// Converts the valid UTF-8 in `path` to Unicode NFC.

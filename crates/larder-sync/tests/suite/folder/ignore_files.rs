@@ -448,3 +448,53 @@ fn new_file_applies_before_the_watcher_reports_it() {
     sync.run(changed, &|_| {}).expect("the folder syncs");
     assert_eq!(on_server(&one), ["app/api/main.c"]);
 }
+
+#[test]
+fn patterns_follow_the_folders_on_their_paths() {
+    for (is_remote, has_secret) in [(false, true), (true, false), (true, true)] {
+        let (_, [one, other]) = devices(["work/api/main.c"]);
+        one.write(IGNORE_FILE, "work/api/*.key");
+        if has_secret {
+            one.write("work/api/old.key", "secret");
+        }
+        one.sync();
+
+        let mover = if is_remote { &other } else { &one };
+        for (from, to, api) in [
+            ("work/api", "work/v1", "work/v1"),
+            ("work", "job", "job/v1"),
+            ("job", "last", "last/v1"),
+        ] {
+            mover.rename(from, to);
+            other.sync();
+            assert_eq!(one.sync().sent, 0);
+            assert_eq!(one.path(&format!("{api}/old.key")).exists(), has_secret);
+
+            let new_key = format!("{api}/new.key");
+            one.write(&new_key, "secret");
+            let warnings = one.sync_as_previewed().warnings;
+            assert!(warnings.iter().any(|it| it.contains(api)), "{warnings:?}");
+            assert_eq!(on_server(&one), [format!("{api}/main.c")]);
+            one.remove(&new_key);
+        }
+
+        // Both remedies of the warning work.
+        one.write("last/v1/new.key", "secret");
+        one.write(IGNORE_FILE, "last/v1/*.key");
+        let summary = one.sync();
+        assert!(summary.is_empty() && !summary.needs_user());
+        one.write(IGNORE_FILE, "");
+        assert_eq!(one.sync().sent, 1 + u64::from(has_secret));
+    }
+}
+
+#[test]
+fn renamed_folder_is_reported_only_while_it_exists() {
+    let (_, [one, _]) = devices(["notes", "plans", "out/a"]);
+    one.write(IGNORE_FILE, "out/cache");
+    one.sync();
+    one.rename("out", "old");
+    assert_eq!(one.sync().warnings.len(), 1);
+    fs::remove_dir_all(one.path("old")).expect("the folder is removed");
+    assert!(!one.sync().needs_user());
+}

@@ -35,7 +35,7 @@ fn remote_file_at_an_excluded_path_leaves_the_local_file_alone() {
 }
 
 #[test]
-fn remote_rename_leaves_excluded_files_behind() {
+fn remote_rename_exposes_no_excluded_files() {
     let (_, [one, other]) = devices(["site/in/a", "config/a", "logs/a"]);
     one.write(IGNORE_FILE, "site/in/secret\n*.log\n");
     for path in ["site/in/secret", "config/larder/token", "logs/a.log"] {
@@ -50,7 +50,11 @@ fn remote_rename_leaves_excluded_files_behind() {
     assert!(one.sync_as_previewed().is_empty());
     assert_eq!(one.read("new site/in/a"), "site/in/a");
     // A file moves with its folder if it is excluded there too.
-    for path in ["site/in/secret", "config/larder/token", "new logs/a.log"] {
+    for path in [
+        "new site/in/secret",
+        "config/larder/token",
+        "new logs/a.log",
+    ] {
         assert_eq!(one.read(path), "secret");
     }
 }

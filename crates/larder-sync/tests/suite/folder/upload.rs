@@ -19,6 +19,7 @@ struct Outcome {
     versions: Vec<Option<u64>>,
     skipped: Vec<String>,
     ignored_count: usize,
+    warnings: Vec<String>,
     /// The errors of the runs before the last one.
     errors: Vec<ErrorKind>,
     sent_bytes: u64,
@@ -39,6 +40,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
     let on_event = &|event: UploadEvent<'_>| match event {
         UploadEvent::Uploaded { version, .. } => outcome.lock().versions.push(version),
         UploadEvent::Ignored(_) => outcome.lock().ignored_count += 1,
+        UploadEvent::Warning(warning) => outcome.lock().warnings.push(warning),
         UploadEvent::Skipped(path, _) => {
             let path = path
                 .strip_prefix(device.local.path())
@@ -55,6 +57,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
         random: counter,
         own_files: &larder_sync::folder::OwnFiles::new([]),
         obeys_ignore_files: true,
+        state_dir: &device.data_dir.path().join("copies"),
         on_event,
     };
     let sources: Vec<_> = sources.iter().map(|source| device.path(source)).collect();
@@ -462,4 +465,62 @@ fn move_names_the_ignore_files_that_stay_behind() {
         move_in(&device, &["app"]).skipped,
         ["app", "app/.larderignore", "app/in/.larderignore"]
     );
+}
+
+#[test]
+fn patterns_of_an_earlier_copy_outlive_their_file() {
+    for (file, is_move) in [(".larderignore", false), ("app/.larderignore", true)] {
+        let device = Device::new(&server());
+        device.write(file, ".env");
+        device.write("app/.env", "secret");
+        device.write("app/main.c", "code");
+        assert!(upload(&device, &["app"]).warnings.is_empty());
+
+        device.remove(file);
+        assert_eq!(upload(&device, &["app/.env"]).skipped, ["app/.env"]);
+        let warnings = transfer(&device, &["app"], is_move).warnings;
+        assert!(matches!(&warnings[..], [only] if only.contains("is missing")));
+        assert_eq!(super::ignore_files::on_server(&device), ["app/main.c"]);
+
+        device.write(file, "");
+        assert_eq!(upload(&device, &["app"]).ignored_count, 0);
+        device.remove(file);
+        let outcome = upload(&device, &["app"]);
+        assert!(outcome.ignored_count == 0 && outcome.warnings.is_empty());
+    }
+}
+
+#[test]
+fn only_a_repeated_copy_adds_to_a_folder_with_a_link() {
+    for is_move in [false, true] {
+        let (server, _) = devices(["public/in/flyer"]);
+        let device = Device::new(&server);
+        device.write("trip/day/beach", "photo");
+        upload(&device, &["trip"]);
+        let [public, trip] = ["public", "trip"].map(|name| node(&server, name).id);
+        let day = server.lookup(trip, &name("day")).expect("it is looked up");
+        *server.linked.lock() = vec![public, trip, day.expect("it exists").node.id];
+
+        for path in ["public/in/passport", "trip/day/hill", "other/trip/passport"] {
+            device.write(path, path);
+        }
+        for _ in 0..2 {
+            let refused = ["other/trip", "public"];
+            assert_eq!(transfer(&device, &refused, is_move).skipped, refused);
+        }
+        assert!(transfer(&device, &["trip"], is_move).skipped.is_empty());
+
+        // A link to the destination itself is no obstacle.
+        server.linked.lock().push(remote_root(&server));
+        assert!(upload(&device, &["other"]).skipped.is_empty());
+        assert_eq!(
+            super::ignore_files::on_server(&device),
+            [
+                "other/trip/passport",
+                "public/in/flyer",
+                "trip/day/beach",
+                "trip/day/hill"
+            ]
+        );
+    }
 }
