@@ -244,6 +244,13 @@ impl OpenDrive {
 
         let is_view = is_view(&settings);
         let migrations = (device.is_none() && !is_view).then(|| Migrations::of(&drive));
+        if let (Some(migrations), Some(health)) = (&migrations, &health_record)
+            && let Some(earlier) = migrations.earlier_scrub(&drive)
+        {
+            health.update(|state| {
+                state.last_scrub.get_or_insert(earlier);
+            });
+        }
 
         Ok(Self {
             drive,

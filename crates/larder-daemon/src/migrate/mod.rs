@@ -5,10 +5,11 @@
 //! |---|---|---|
 //! | [`settings`] | renamed keys of `larder.toml` | whenever the file is read, in memory |
 //! | [`directory`] | the small files of the data directory | before the store is opened |
+//! | [`scrub`] | the result of the last scrub | when the drive is opened |
 //! | [`users`] | users and devices in raw tables | before the services are opened |
 //! | [`documents`] | links and favorites that do not follow saves | after that, in each project |
 //! | [`trash`] | trash folders | likewise, and again when a device has sent such entries |
-//! | [`photos`] | shared photos that are not tied to their originals | in each project, only once |
+//! | [`photos`] | shared photos that are not tied to their originals | across projects, only once |
 //! | [`saves`] | history without records of saves | with a commit of `trash` |
 //!
 //! Every step recognizes old data by its layout, and every commit leaves a state from which the
@@ -18,6 +19,7 @@ pub(crate) mod directory;
 mod documents;
 mod photos;
 mod saves;
+mod scrub;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ mod users;
 
 use larder_core::{Error, Result};
 use larder_drive::Drive;
+use larder_rest_api::ScrubSummary;
 use larder_services::Services;
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::MIGRATIONS;
@@ -112,6 +115,15 @@ impl Migrations {
         matches!(*self.outcome.lock(), Outcome::Done(_))
     }
 
+    /// Returns the last scrub of an earlier release. Once the migrations have finished, there is none,
+    /// because a drive that is restored later has another disk.
+    pub(crate) fn earlier_scrub(&self, home: &Drive) -> Option<ScrubSummary> {
+        if self.is_done() {
+            return None;
+        }
+        scrub::last(home.catalog())
+    }
+
     /// Migrates what the services cannot run without.
     ///
     /// # Errors
@@ -181,12 +193,13 @@ fn migrate_projects(services: &Services) -> Result<Vec<String>> {
     let are_photos_tied = Progress::read(home.catalog()).done >= WITH_PHOTOS;
 
     // One project must not hold up the others.
-    let mut result = Ok(());
+    let mut result = if are_photos_tied {
+        Ok(())
+    } else {
+        photos::tie_selections(services)
+    };
     services.drives().for_each_project(|project, drive| {
         let linked = links.get(&project.number).map_or(&[][..], Vec::as_slice);
-        if !are_photos_tied && let Err(error) = photos::tie_selections(services, project, &drive) {
-            result = Err(error.context(&project.name));
-        }
         let shares = services.shares();
         if !are_photos_tied && let Err(error) = shares.adopt_hidden_uploads(project.number, &drive)
         {

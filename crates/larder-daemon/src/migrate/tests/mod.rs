@@ -4,6 +4,7 @@
 mod directory;
 mod interrupted;
 mod photos;
+mod scrub;
 mod trash;
 mod uploads;
 mod users;

@@ -71,8 +71,7 @@ fn an_earlier_selection_shows_only_photos_whose_originals_exist() -> Result<()> 
         Ok(entries.iter().map(|entry| entry.name.to_string()).collect())
     };
 
-    let project = services.records().project(private.number)?.record;
-    tie_selections(&services, &project, &private.drive)?;
+    tie_selections(&services)?;
     assert_eq!(shown()?, ["deleted later", "kept"]);
 
     let delete = Op::Unlink {
@@ -122,8 +121,7 @@ fn a_selection_is_tied_even_if_its_owner_is_disabled_and_its_project_deleted() -
 
     services.projects().delete(&ann, &private.id)?;
     set_disabled(true)?;
-    let project = services.records().project(private.number)?.record;
-    tie_selections(&services, &project, &private.drive)?;
+    tie_selections(&services)?;
     set_disabled(false)?;
     services.projects().restore(&ann, &private.id)?;
 
@@ -136,5 +134,50 @@ fn a_selection_is_tied_even_if_its_owner_is_disabled_and_its_project_deleted() -
     let shown = shares.open(&link)?.drive.tree().list(selection, None, 10)?;
     let names: Vec<_> = shown.iter().map(|entry| entry.name.to_string()).collect();
     assert_eq!(names, ["kept"]);
+    Ok(())
+}
+
+#[test]
+fn selections_of_several_users_find_originals_only_in_their_own_projects() -> Result<()> {
+    let data = scratch();
+    let opened = open(data.path())?;
+    let services = opened.services()?;
+    services.accounts().ensure_admin(None)?;
+    let new_user = NewUser {
+        name: "ann".to_owned(),
+        password: Some("correct horse battery staple".to_owned()),
+        ..NewUser::default()
+    };
+    let admin = Caller::operator(ADMIN);
+    services.accounts().add(&admin, new_user)?.commit()?;
+
+    let mut selections = Vec::new();
+    for user in [ADMIN, "ann"] {
+        let caller = Caller::operator(user);
+        let access = services.access();
+        let private = access.open_project(&caller, "private", ProjectAction::Write)?;
+        write(&private.drive, NodeId::ROOT, user, user)?;
+        let parent = add_folder(&private.drive, NodeId::ROOT, "Shared photos")?;
+        write(&private.drive, parent, ".nomedia", "")?;
+        let selection = add_folder(&private.drive, parent, "Party")?;
+        for name in [ADMIN, "ann"] {
+            write(&private.drive, selection, name, name)?;
+        }
+        selections.push((user, selection));
+    }
+    tie_selections(&services)?;
+
+    let request = NewShare {
+        path: "Shared photos/Party".to_owned(),
+        ..NewShare::default()
+    };
+    let shares = services.shares();
+    for (user, selection) in selections {
+        let caller = Caller::operator(user);
+        let (link, _) = shares.create(&caller, "private", &request)?.commit()?;
+        let shown = shares.open(&link)?.drive.tree().list(selection, None, 10)?;
+        let names: Vec<_> = shown.iter().map(|entry| entry.name.to_string()).collect();
+        assert_eq!(names, [user]);
+    }
     Ok(())
 }
