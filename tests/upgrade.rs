@@ -6,9 +6,11 @@
 mod support;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use support::release::device::Device;
 use support::release::drive::Drive;
-use support::release::{Fixture, archives};
+use support::release::{Fixture, RELEASES, archives};
+use support::remote::names;
 
 /// Runs `check` on the fixture of each release. A failure does not hide those of other releases.
 fn for_each_release(check: impl Fn(Fixture)) {
@@ -48,6 +50,27 @@ fn invitations_are_valid_until_they_expire() {
         let fixture = fixture.at_age(86_400);
         Drive::start(&fixture, "plain", &["--no-mount"]).assert_invitation();
     });
+}
+
+#[test]
+fn shared_photos_guests_uploads_sessions_and_unfinished_uploads_continue() {
+    let folder = Path::new(RELEASES).join("shares");
+    let archives = names(&folder);
+    assert!(!archives.is_empty());
+    for archive in archives {
+        // Sessions and unfinished uploads expire.
+        let fixture = Fixture::unpack(&folder.join(archive)).at_age(86_400);
+        // The second start reads whatever the first one has migrated.
+        Drive::start(&fixture, "plain", &["--no-mount"])
+            .machine
+            .stop();
+
+        let drive = Drive::start(&fixture, "plain", &["--no-mount"]);
+        drive.assert_files();
+        drive.assert_selection();
+        drive.assert_hidden_upload();
+        drive.assert_session_and_upload();
+    }
 }
 
 #[test]

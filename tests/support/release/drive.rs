@@ -268,6 +268,62 @@ impl<'a> Drive<'a> {
         assert_eq!(self.read("home/inbox/scan.txt"), Some(b"scan".into()));
     }
 
+    /// Checks that a shared selection shows a photo only while its original exists unchanged.
+    pub fn assert_selection(&self) {
+        let shares = &self.machine.fixture.manifest["shares"];
+        let read_as_guest = |name: &str| {
+            let path = format!("/s/{}/{name}", text(&shares["selection_link"]));
+            let response = self.endpoint.send(Login::Nobody, "GET", &path, "");
+            (response.status != 404).then_some(response.body)
+        };
+        assert_files(&shares["selection"], read_as_guest);
+        assert_eq!(self.names("private/Shared%20photos/Party").len(), 5);
+
+        for (original, copy) in [
+            ("home/other.jpg", "renamed.jpg"),
+            ("private/own.jpg", "own.jpg"),
+        ] {
+            let original = format!("/dav/{original}");
+            assert_eq!(self.endpoint.status(ADMIN, "DELETE", &original), 204);
+            assert_eq!(read_as_guest(copy), None, "{copy}");
+        }
+        assert_eq!(read_as_guest("kept.jpg"), Some(b"kept\n".into()));
+    }
+
+    /// Checks that a new link needs a confirmation to show a guest's upload, but not an older file.
+    pub fn assert_hidden_upload(&self) {
+        let share = ["share", "add", "home/inbox", "--json"];
+        let refusal = self.machine.run(&share);
+        let is_explained = refusal.to_string().contains("uploads-would-be-readable");
+        assert!(refusal.code() != 0 && is_explained, "{refusal}");
+
+        let upload = "/dav/home/inbox/scan.txt";
+        assert_eq!(self.endpoint.status(ADMIN, "DELETE", upload), 204);
+        self.machine.ok(&share);
+    }
+
+    /// Checks that a browser is still logged in, and that an unfinished upload continues.
+    pub fn assert_session_and_upload(&self) {
+        let shares = &self.machine.fixture.manifest["shares"];
+        let cookie = format!("Cookie: {}\r\n", text(&shares["cookie"]));
+        let me = self
+            .endpoint
+            .send_with(Login::Nobody, "GET", "/api/me", &cookie, "");
+        assert_eq!(me.status, 200, "{}", me.text());
+
+        let upload = format!("/api/tus/{}", text(&shares["upload"]));
+        let headers = "Tus-Resumable: 1.0.0\r\nUpload-Offset: 11\r\n\
+                       Content-Type: application/offset+octet-stream\r\n";
+        let sent = self
+            .endpoint
+            .send_with(ADMIN, "PATCH", &upload, headers, "second half");
+        assert_eq!(sent.status, 204, "{}", sent.text());
+        assert_eq!(
+            self.read("home/resumed.txt"),
+            Some(b"first half second half".into())
+        );
+    }
+
     /// Checks the invitation, which lasts a year at most, and ends when a backup is restored.
     pub fn assert_invitation(&self) {
         if let Some(secret) = self.manifest["projects"]["invitation"].as_str() {

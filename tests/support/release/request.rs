@@ -64,14 +64,27 @@ impl Endpoint {
     /// Sends a request on a new connection.
     #[track_caller]
     pub fn send(&self, login: Login, method: &str, path: &str, body: &str) -> TestResponse {
+        let headers = if method == "PROPFIND" {
+            "Depth: 1\r\n"
+        } else {
+            ""
+        };
+        self.send_with(login, method, path, headers, body)
+    }
+
+    /// Like [`Endpoint::send`], with further `headers`, each of which ends in a line break.
+    #[track_caller]
+    pub fn send_with(
+        &self,
+        login: Login,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> TestResponse {
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {ADDRESS}\r\n{}{}Content-Length: {}\r\n\r\n{body}",
+            "{method} {path} HTTP/1.1\r\nHost: {ADDRESS}\r\n{}{headers}Content-Length: {}\r\n\r\n{body}",
             login.headers(),
-            if method == "PROPFIND" {
-                "Depth: 1\r\n"
-            } else {
-                ""
-            },
             body.len()
         );
         let address: SocketAddr = ADDRESS.parse().expect("the address is valid");
