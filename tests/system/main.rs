@@ -58,6 +58,7 @@ mod people {
     mod saving;
     mod sending;
     mod sessions;
+    mod synced_moves;
     pub mod team;
     mod team_workflow;
     mod tokens;

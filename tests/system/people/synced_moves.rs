@@ -1,0 +1,128 @@
+//! Tests `mv` into and out of synced folders, which the server sees as an upload and a deletion.
+
+use super::team::add_user;
+use crate::support::disk::text;
+use crate::support::http::Client;
+use crate::support::server::TestEnv;
+use crate::support::{eventually, missing_requirement, process, skip};
+use serde_json::json;
+use std::fs;
+use std::path::Path;
+
+const TIMEOUT_SECS: u64 = 300;
+
+/// Writes two versions of each of `files` in `folder`, and calls `send` after each version.
+fn write_versions(folder: &Path, files: &[&str], send: impl Fn()) {
+    for version in ["draft", "final text"] {
+        for file in files {
+            let path = folder.join(file);
+            fs::create_dir_all(path.parent().expect("it has a parent")).expect("it is created");
+            fs::write(path, format!("{version} of {file}")).expect("the file is written");
+        }
+        send();
+    }
+}
+
+fn mv(from: &Path, to: &Path) {
+    process::ok("mv", &[text(from), text(to)], TIMEOUT_SECS);
+}
+
+#[test]
+fn files_that_move_to_or_from_a_synced_folder_take_their_versions_along() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let ben_password = add_user(&env, "ben");
+    let laptop = TestEnv::new().with_mount(TIMEOUT_SECS);
+    laptop.log_in(server.address());
+    let mount = laptop.mount_project(&format!("http://{}/", server.address()));
+    let mount = mount.unwrap_or_else(|reason| panic!("{reason}\n{}", laptop.log()));
+    let mounted = |path: &str| laptop.mount_point().join(path);
+
+    // Ben ends up with nothing to restore in `home`, and the first versions are in `private`.
+    let assert_taken_back = |files: &[&str]| {
+        let mut ben = Client::new(server.address(), "ben", &ben_password);
+        let mut deleted = || ben.ok("GET", "/api/projects/home/trash", &[], b"").json();
+        assert!(
+            eventually(|| deleted()["items"] == json!([])),
+            "{}",
+            deleted()
+        );
+        for file in files {
+            let url = |project| format!("/api/projects/{project}/files/{file}?version=1");
+            let left = ben.send("GET", &url("home"), &[], b"");
+            assert_eq!(left.expect("the server responds").status, 404, "{file}");
+            let first = server.client().ok("GET", &url("private"), &[], b"");
+            assert_eq!(first.text(), format!("draft of {file}"));
+        }
+    };
+    let sync = |project: &str| {
+        let folder = laptop.path(project);
+        laptop
+            .run(&["sync", text(&folder), project], TIMEOUT_SECS)
+            .ok();
+    };
+    let push = || {
+        laptop.run(&["push", "--wait"], TIMEOUT_SECS).ok();
+    };
+    let [home, private] = ["home", "private"].map(|project| laptop.path(project));
+    for (folder, project) in [(&home, "home"), (&private, "private")] {
+        write_versions(folder, &["stays"], || sync(project));
+    }
+
+    for (order, [letter, folder, inner]) in [
+        (
+            ["home", "private"],
+            ["letter", "taxes", "taxes/2026/return"],
+        ),
+        (["private", "home"], ["poem", "doctor", "doctor/may/bill"]),
+    ] {
+        write_versions(&home, &[letter, inner], || sync("home"));
+        mv(&home.join(letter), &private);
+        mv(&home.join(folder), &private);
+        order.into_iter().for_each(sync);
+        assert_taken_back(&[letter, inner]);
+    }
+
+    write_versions(&home, &["diary"], || sync("home"));
+    mv(&home.join("diary"), &mounted("private"));
+    sync("home");
+    push();
+    assert_taken_back(&["diary"]);
+
+    write_versions(&mounted("home"), &["notes"], push);
+    mv(&mounted("home/notes"), &private);
+    push();
+    sync("private");
+    assert_taken_back(&["notes"]);
+
+    // This is what a Nextcloud client with two folders sends.
+    let mut admin = server.client();
+    let mut put = |path: &str, content: &str| {
+        let url = format!("/remote.php/webdav/{path}");
+        admin.ok(
+            "PUT",
+            &url,
+            &[("X-OC-MTime", "1700000000")],
+            content.as_bytes(),
+        );
+    };
+    put("home/card", "draft of card");
+    put("home/card", "card");
+    put("private/card", "card");
+    admin.ok("DELETE", "/remote.php/webdav/home/card", &[], b"");
+    assert_taken_back(&["card"]);
+
+    // The folder has not synced since the versions arrived, and they are no conflicting change.
+    fs::write(private.join("notes"), "edited").expect("the file is written");
+    sync("private");
+    assert_eq!(
+        admin.ok("GET", "/dav/private/notes", &[], b"").text(),
+        "edited"
+    );
+    mount.stop();
+    server.stop();
+    env.assert_no_panic();
+}
