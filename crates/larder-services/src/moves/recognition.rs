@@ -197,6 +197,10 @@ impl MoveRecognizer {
         }
         self.moves
             .carry_to_copies(&actor.user, (from, to), &copies)?;
+        for (source, copy) in &copies {
+            self.moves
+                .inherit_left_histories((from, *source), (to, *copy))?;
+        }
 
         let history_move = HistoryMove {
             from,
@@ -205,6 +209,9 @@ impl MoveRecognizer {
             files: MovedFiles::Recognized,
         };
         history_move.run_recognized(files)?;
+        for (source, copy) in copies {
+            self.moves.record_left_history((from, source), (to, copy))?;
+        }
         to.drive.commits().wait_durable()
     }
 }
