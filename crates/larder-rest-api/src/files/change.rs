@@ -129,6 +129,8 @@ pub(super) struct Change<'a> {
     drive: &'a Arc<Drive>,
     actor: &'a Actor,
     request: &'a FileChange,
+    /// The folder of a new file or folder, if the request names it by ID.
+    parent: Option<NodeId>,
     content: Vec<u8>,
     mtime: Option<Timestamp>,
 }
@@ -201,6 +203,17 @@ impl<'a> Change<'a> {
             return Err(Error::invalid("if_change_token: only for delete"));
         }
 
+        let parent = match &request.parent_id {
+            None => None,
+            Some(_) if !matches!(request.op, Operation::Add | Operation::Mkdir) => {
+                return Err(Error::invalid("parent_id: only for add and mkdir"));
+            }
+            Some(text) => {
+                let id = text.parse().map(NodeId);
+                Some(id.map_err(|_| Error::invalid("parent_id: expected an ID"))?)
+            }
+        };
+
         let needs_content = matches!(request.op, Operation::Add | Operation::Update);
         let content = match (&request.content, &request.upload_id) {
             (Some(_), Some(_)) => {
@@ -227,6 +240,7 @@ impl<'a> Change<'a> {
             drive: &writer.handle.drive,
             actor,
             request,
+            parent,
             content,
             mtime,
         })
@@ -568,6 +582,9 @@ impl<'a> Change<'a> {
     /// `NotADirectory` for its parent, and `Invalid` for the root.
     fn new_location(&self, dest_project: &ProjectHandle, path: &DrivePath) -> Result<NewLocation> {
         let (folder, wanted) = split(path)?;
+        if self.parent.is_some() && !folder.is_root() {
+            return Err(Error::invalid("path: expected only a name with parent_id"));
+        }
         if self.request.parents == Some(true) {
             // Create the folders without the operation ID (the idempotency key), which is reserved
             // for the change's last commit.
@@ -581,7 +598,10 @@ impl<'a> Change<'a> {
                 .make_folders(&actor, &folder, FOLDER_MODE)?;
         }
 
-        let parent = dest_project.drive.resolve(&folder)?.id;
+        let (parent, folder) = match self.parent {
+            Some(parent) => (parent, dest_project.drive.path_of(parent)?),
+            None => (dest_project.drive.resolve(&folder)?.id, folder),
+        };
         // With `KeepBoth`, try `plan.txt`, then `plan (2).txt`, and so on until a name is free.
         let mut name = wanted.clone();
         for number in 2..=MAX_NAME_SUFFIX {

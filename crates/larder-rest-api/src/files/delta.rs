@@ -60,6 +60,9 @@ pub(crate) struct FileChange {
     pub(super) op: Operation,
     /// The path in the project.
     pub(super) path: String,
+    /// Only for `add` and `mkdir`: the ID of the folder, in which case `path` is only a name. The
+    /// change is rejected if the folder was deleted or has left the project.
+    pub(super) parent_id: Option<String>,
     /// The new path, for `rename` and `copy`.
     pub(super) to: Option<String>,
     /// The ID or name of the destination project, if the new path is in another project.

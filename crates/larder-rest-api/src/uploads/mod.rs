@@ -67,6 +67,7 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
     let spec = larder_services::UploadSpec {
         project: request.project.unwrap_or_else(|| HOME.to_owned()),
         path: join_path(&request.file_path, &request.file_name),
+        parent: None,
         size_bytes: request.total_size,
         layout: PartLayout::Fixed(request.chunk_size),
         hash: request.file_hash,

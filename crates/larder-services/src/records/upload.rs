@@ -115,6 +115,10 @@ pub struct Upload {
     pub project: ProjectNumber,
     /// The file's path in the project, with `/` as the separator.
     pub path: String,
+    /// The folder of the file, if the client has named it by ID. The file then follows the folder,
+    /// and `path` says where the folder was when the upload started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<NodeId>,
     /// The self-reported name of the uploading device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,

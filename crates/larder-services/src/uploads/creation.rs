@@ -17,8 +17,8 @@ use crate::records::{
     UploadLayout, UploadState, Versioned, random_hex, unknown_project,
 };
 use larder_core::{
-    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, ProjectNumber, Result, Timestamp,
-    existing,
+    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, NodeId, ProjectNumber, Result,
+    Timestamp, existing,
 };
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
@@ -66,6 +66,9 @@ pub struct UploadSpec {
     /// The file's path in the project, with `/` as the separator. May be empty for a partial
     /// upload.
     pub path: String,
+    /// The folder of the file, in which case `path` is only the file's name. The upload follows
+    /// this folder within the project, and fails if the folder is gone.
+    pub parent: Option<NodeId>,
     /// The size of the file.
     pub size_bytes: u64,
     /// How the file is split into parts.
@@ -94,6 +97,7 @@ impl Uploads {
     /// # Errors
     /// - Errors from `authorize` and the store.
     /// - `NotADirectory`, `IsADirectory`, `TooLarge`, or `Invalid` for bad input.
+    /// - `NotFound` if the `parent` was deleted or has left the project.
     /// - `RateLimited` if the user has too many active uploads.
     /// - `QuotaExceeded` if the file does not fit alongside the project's active uploads.
     /// - `Conflict` if other uploads were evicted to make room, so that a [`retry`](crate::retry)
@@ -118,6 +122,7 @@ impl Uploads {
         let spec = UploadSpec {
             project: String::new(),
             path: name.to_text().into_owned(),
+            parent: None,
             size_bytes: spec.size_bytes,
             layout: PartLayout::Sequential,
             hash: None,
@@ -184,12 +189,24 @@ impl Uploads {
     fn prepare_upload(
         &self,
         caller: &Caller,
-        spec: UploadSpec,
+        mut spec: UploadSpec,
         partial_ids: &[String],
     ) -> Result<Prepared<Upload>> {
         let project = self
             .access
             .open_project(caller, &spec.project, ProjectAction::Write)?;
+        if let Some(parent) = spec.parent {
+            if DrivePath::from_text(&spec.path)?.names().len() > 1 {
+                return Err(Error::invalid("parent_id: cannot be combined with a path"));
+            }
+            let folder = project.drive.path_of(parent)?;
+            // A partial upload has no name, but its client learns early that the folder is gone.
+            if !spec.path.is_empty() {
+                let name = validate_path(&spec.path)?;
+                spec.path = format!("{}/{name}", folder.to_text());
+            }
+        }
+
         let mut upload = self.new_record(caller, project.number, spec)?;
         // These IDs are compared with those of other uploads, which are lowercase.
         upload.partial_ids = partial_ids
@@ -272,6 +289,7 @@ impl Uploads {
     ) -> Result<Upload> {
         let UploadSpec {
             path,
+            parent,
             size_bytes,
             layout,
             hash,
@@ -298,6 +316,7 @@ impl Uploads {
             } else {
                 validate_path(&path)?
             },
+            parent,
             device,
             size_bytes,
             layout: self.resolve_layout(layout, size_bytes)?,

@@ -48,6 +48,7 @@ impl Uploads {
             let spec = UploadSpec {
                 project: project.to_owned(),
                 path: String::new(),
+                parent: None,
                 // Reserve a byte even if the size is not known, so that the quota is checked.
                 size_bytes: size_bytes.max(1),
                 layout: PartLayout::Numbered,

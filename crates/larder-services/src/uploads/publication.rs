@@ -388,15 +388,25 @@ fn is_outdated(records: &Records, receipts: &[Versioned<Receipt>]) -> Result<boo
 /// Returns the default destination of an upload, or `None` if its folder does not exist.
 ///
 /// # Errors
-/// Errors from [`expected_version`]; `NotADirectory` if the parent is not a folder.
+/// Errors from [`expected_version`]; `NotADirectory` if the parent is not a folder; `NotFound` if
+/// the upload names its folder by ID, and that folder is gone.
 fn default_destination(
     caller: &Caller,
     session: &UploadSession,
 ) -> Result<Option<UploadDestination>> {
     let UploadSession { upload, drive, .. } = session;
-    let location = match caller.link() {
-        Some(link) => Some((link.node, Name::new(name_text::decode(&upload.path))?)),
-        None => existing(resolve_location(drive, &upload.path))?,
+    let file_name = || {
+        let last_component = upload.path.rsplit('/').next().unwrap_or_default();
+        Name::new(name_text::decode(last_component))
+    };
+    let location = match (caller.link(), upload.parent) {
+        (Some(link), _) => Some((link.node, file_name()?)),
+        (None, Some(parent)) => {
+            // This also fails if a folder further up was deleted.
+            drive.path_of(parent)?;
+            Some((parent, file_name()?))
+        }
+        (None, None) => existing(resolve_location(drive, &upload.path))?,
     };
     let Some((parent, name)) = location else {
         return match upload.if_version {

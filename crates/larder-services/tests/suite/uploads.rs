@@ -31,6 +31,7 @@ fn upload_spec(path: &str, bytes: &[u8]) -> UploadSpec {
     UploadSpec {
         project: "work".to_owned(),
         path: path.to_owned(),
+        parent: None,
         size_bytes: bytes.len() as u64,
         layout: PartLayout::Fixed(Some(PART_BYTES as u64)),
         hash: None,

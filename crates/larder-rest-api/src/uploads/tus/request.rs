@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use larder_api_common::{Failure, Query};
-use larder_core::Timestamp;
+use larder_core::{NodeId, Timestamp};
 use larder_services::{HOME, PartLayout, UploadSpec};
 
 pub(super) const UPLOAD_OFFSET: &str = "upload-offset";
@@ -130,6 +130,9 @@ impl CreationRequest {
                 .or(query.text("project")?)
                 .unwrap_or_else(|| HOME.to_owned()),
             path,
+            parent: field("parent_id")
+                .map(|text| parse_digits("parent_id", &text).map(NodeId))
+                .transpose()?,
             size_bytes,
             layout: PartLayout::Sequential,
             hash: field("hash"),

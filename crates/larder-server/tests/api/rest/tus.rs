@@ -2,7 +2,7 @@
 //! breaks.
 
 use super::uploads::read;
-use super::{KEY, caller, send_bytes};
+use super::{KEY, caller, ok, send_bytes};
 use crate::support::{TIMEOUT, TestResponse, World, name, random};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,7 @@ use http_body_util::StreamBody;
 use larder_api_common::AuthError;
 use larder_core::{NodeId, Role};
 use larder_services::{Caller, NewMember, NewProject};
+use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 use std::io;
 use std::sync::mpsc;
@@ -401,6 +402,49 @@ fn unpublished_upload_does_not_look_complete() {
         (404, None),
         "other users' uploads are hidden"
     );
+}
+
+#[test]
+fn files_follow_their_parent_id_and_never_recreate_the_folder() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let change = |delta: Value| {
+        let line = "POST /api/projects/home/changes";
+        ok(&world, &ann, line, json!({"deltas": [delta]}))["results"][0].clone()
+    };
+    let exists = |path: &str| {
+        let line = "POST /api/projects/home/entries/lookup";
+        !ok(&world, &ann, line, json!({"paths": [path]}))["items"][0].is_null()
+    };
+    let folder = change(json!({"op": "mkdir", "path": "old/trip", "parents": true}));
+    let id = folder["id"].as_str().expect("there is an ID");
+    let metadata = format!("filename YS5iaW4=,parent_id {}", STANDARD.encode(id));
+    let metadata = ("Upload-Metadata", metadata.as_str());
+    let [first, second] = [1, 2].map(|length| create(&world, &ann, length, &[metadata]));
+    let add = |op: &str, path: &str| {
+        change(json!({"op": op, "parent_id": id, "path": path, "content": ""}))
+    };
+
+    change(json!({"op": "rename", "path": "old", "to": "new"}));
+    assert_eq!(append(&world, &ann, &first, 0, b"1").status, 204);
+    assert!(exists("new/trip/a.bin"));
+    assert_eq!(add("add", "b")["path"], "new/trip/b");
+    assert_eq!(add("mkdir", "c")["path"], "new/trip/c");
+    assert_eq!(add("add", "c/d")["problem"]["code"], "invalid");
+    assert_eq!(add("delete", "b")["problem"]["code"], "invalid");
+
+    change(json!({"op": "delete", "path": "new"}));
+    append(&world, &ann, &second, 0, b"12").assert_problem(404, "not-found");
+    let partial = [
+        ("Upload-Length", "1"),
+        ("Upload-Concat", "partial"),
+        metadata,
+    ];
+    tus(&world, &ann, "POST /api/tus", &partial, b"").assert_problem(404, "not-found");
+    for op in ["add", "mkdir"] {
+        assert_eq!(add(op, "e")["problem"]["code"], "not-found");
+    }
+    assert!(!exists("old") && !exists("new"));
 }
 
 #[test]
