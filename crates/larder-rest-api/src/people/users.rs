@@ -48,6 +48,9 @@ pub(crate) struct Me {
     /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
     /// changes something. Null outside a session.
     csrf_token: Option<String>,
+    /// The secret with which a browser encrypts the user's unsaved text. It is the same in all
+    /// sessions of the user. Null outside a session.
+    draft_key: Option<String>,
 }
 
 /// A user's storage. It covers the projects that count against the user's quota or, without a
@@ -112,6 +115,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
         needs_passkey: account.needs_passkey,
         must_enroll: call.services.callers().must_enroll(caller)?,
         csrf_token: caller.session().map(BrowserSession::csrf_token),
+        draft_key: call.services.logins().draft_key(caller)?,
     };
 
     // Credentials that are limited to one project must not reveal anything about the others.

@@ -204,6 +204,24 @@ impl Logins {
         }))
     }
 
+    /// Returns the secret with which a browser encrypts the user's unsaved text, or `None` outside
+    /// a session. All sessions of an account get the same secret, so the text outlasts a session,
+    /// but only a new login can read it.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
+    pub fn draft_key(&self, caller: &Caller) -> Result<Option<String>> {
+        if caller.session().is_none() {
+            return Ok(None);
+        }
+
+        let account = self.records.user(&caller.user)?.record;
+        let serial = account.serial.unwrap_or_default().to_le_bytes();
+        let owner = [&serial, account.name.as_bytes()].concat();
+        let cipher = self.secrets_key.cipher()?;
+        Ok(Some(cipher.encrypt("draft key", &owner)))
+    }
+
     /// Returns the sessions of the caller's user, the oldest first.
     ///
     /// # Errors

@@ -104,6 +104,21 @@ fn sockets_say_that_their_session_has_ended() {
 }
 
 #[test]
+fn only_sessions_of_the_same_user_share_a_draft_key() {
+    let world = World::new();
+    let key_of =
+        |requester: &Caller| ok(&world, requester, "GET /api/me", Value::Null)["draft_key"].clone();
+    let (_, first) = log_in(&world, "ann");
+    let key = key_of(&first);
+    assert!(key.is_string());
+
+    ok(&world, &first, "DELETE /api/auth/sessions", Value::Null);
+    assert_eq!(key_of(&log_in(&world, "ann").1), key);
+    assert_ne!(key_of(&log_in(&world, "vic").1), key);
+    assert_eq!(key_of(&caller(&world, "ann")), Value::Null);
+}
+
+#[test]
 fn session_can_list_and_revoke_its_users_sessions() {
     let world = World::new();
     let (first, ann) = log_in(&world, "ann");
