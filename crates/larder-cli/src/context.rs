@@ -117,12 +117,7 @@ impl CliContext {
             }
             Location::Outside(local) => match DrivePath::parse(argument.as_os_str().as_bytes()) {
                 Ok(path) if argument.is_absolute() => path,
-                _ => {
-                    let message = format!("{} is not in a Larder mount", local.display());
-                    return Err(Error::invalid(message).with_hint(
-                        "give a path inside a mount, or a project path such as photos/2026",
-                    ));
-                }
+                _ => return Err(location::outside_error(&local)),
             },
         };
 

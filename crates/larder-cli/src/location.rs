@@ -10,6 +10,10 @@
 //! without asking the mount, because the file may be deleted and the mount may not respond.
 
 use larder_core::{DrivePath, Error, Result};
+use larder_daemon::config::Config;
+use larder_daemon::config::options::GlobalOptions;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_device::credentials::RegisteredServer;
 use larder_device::known_projects::KnownProjects;
@@ -19,11 +23,22 @@ use larder_system::actor::user_name;
 use larder_system::data_directory::is_device;
 use larder_system::shell::shell_quote;
 use larder_system::source::{self, MountSource, Scope};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 /// The maximum number of symlinks in one path. See path_resolution(7).
 const MAX_SYMLINKS: usize = 40;
+/// How long a command that also works offline waits for the server's list of projects.
+const LIST_DEADLINE: Duration = Duration::from_secs(2);
+
+thread_local! {
+    /// Whether a drive has a project of some name. A command parses its argument several times, and
+    /// must get one answer after one wait.
+    static HAS_PROJECT: RefCell<BTreeMap<(PathBuf, String), bool>> = RefCell::default();
+}
 
 /// What a PATH argument refers to. The file does not need to exist.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,24 +79,28 @@ pub fn path_bytes(path: &DrivePath) -> Vec<u8> {
 }
 
 impl Location {
-    /// Parses `argument`, without using the network.
+    /// Parses `argument`. A mount of a single project does not list the other projects, so the
+    /// server is asked about a relative path in it. If the server does not answer, those projects
+    /// are out of reach, and the path is one in the mount.
     ///
     /// # Errors
     /// `Invalid` for a malformed path, or one with two meanings; `Denied` inside another user's
     /// mount; errors from reading the mount table.
     pub fn parse(argument: &Path) -> Result<Self> {
-        Self::parse_with(argument, |mount, name| Ok(is_known_project(mount, name)))
+        Self::parse_with(argument, |mount, name| {
+            let ask = || is_project(mount, name, Some(LIST_DEADLINE)).unwrap_or(false);
+            let key = (mount.source.clone(), name.to_owned());
+            Ok(HAS_PROJECT.with_borrow_mut(|answers| *answers.entry(key).or_insert_with(ask)))
+        })
     }
 
-    /// Like [`Location::parse`], for a command that needs the server anyway. A device that mounts a
-    /// single project does not know the names of the others, so this asks the server for them.
+    /// Like [`Location::parse`], for a command that needs the server anyway. Fails if the server
+    /// does not answer.
     ///
     /// # Errors
     /// Errors from [`Location::parse`], and from listing the projects.
     pub fn parse_online(argument: &Path) -> Result<Self> {
-        Self::parse_with(argument, |mount, name| {
-            Ok(is_known_project(mount, name) || is_unlisted_project(mount, name)?)
-        })
+        Self::parse_with(argument, |mount, name| is_project(mount, name, None))
     }
 
     /// Like [`Location::parse`], for a command that also takes files outside the mounts. The result
@@ -209,6 +228,12 @@ pub fn two_meanings_error(argument: &Path, in_mount: Option<&Path>) -> Error {
     Error::invalid(message).with_hint(hint)
 }
 
+/// Returns the error for a path on this machine, if a command needs a path in a project.
+pub fn outside_error(local: &Path) -> Error {
+    Error::invalid(format!("{} is not in a Larder mount", local.display()))
+        .with_hint("give a path inside a mount, or a project path such as photos/2026")
+}
+
 /// Reads `argument` as `PROJECT/PATH`, or returns `None` if it cannot be that.
 fn split_project_path(argument: &Path) -> Result<Option<(String, DrivePath)>> {
     if is_local_path(argument) {
@@ -279,32 +304,48 @@ fn innermost<'a>(mounts: &'a [MountEntry], path: &'a Path) -> Option<(&'a MountE
     containing.max_by_key(|(mount, _)| mount.dir.as_os_str().len())
 }
 
-/// Returns true if this machine knows that the drive of `mount` has a project called `name`.
-fn is_known_project(mount: &MountEntry, name: &str) -> bool {
+/// Returns true if the drive of `mount` has a project called `name`. `deadline` shortens the wait
+/// for a device's server.
+fn is_project(mount: &MountEntry, name: &str, deadline: Option<Duration>) -> Result<bool> {
     let data = mount.data();
-    if is_device(&data) {
-        let known = KnownProjects::read(&data).unwrap_or_default();
-        return known.find(name).is_some_and(|known| known.is_shown());
+    if !is_device(&data) {
+        return Ok(if mount.shows_all_projects() {
+            mount.dir.join(name).exists()
+        } else {
+            name == HOME || is_local_project(&data, name)
+        });
     }
-    if mount.shows_all_projects() {
-        return mount.dir.join(name).exists();
-    }
-    name == HOME
-}
 
-/// Returns true if `mount` shows one project of a server that also has the project `name`.
-fn is_unlisted_project(mount: &MountEntry, name: &str) -> Result<bool> {
-    if mount.shows_all_projects() {
-        return Ok(false);
+    let known = KnownProjects::read(&data).unwrap_or_default();
+    let is_known = known.find(name).is_some_and(|known| known.is_shown());
+    if is_known || mount.shows_all_projects() {
+        return Ok(is_known);
     }
-    let Ok(Some(origin)) = OriginFile::read(&mount.data()) else {
+
+    let Ok(Some(origin)) = OriginFile::read(&data) else {
         return Ok(false);
     };
     let connection = RegisteredServer::load(&origin.server)?.connection()?;
-    let projects = connection.own_projects(None)?;
+    let projects = connection.own_projects(deadline)?;
     Ok(projects
         .iter()
         .any(|project| project.name == name || project.id == name))
+}
+
+/// Returns true if the process of the local drive in `data` lets this user use the project `name`.
+fn is_local_project(data: &Path, name: &str) -> bool {
+    let options = GlobalOptions {
+        data: Some(source::one_project(data, name)),
+        ..GlobalOptions::default()
+    };
+    // Any request fails for an unknown project, and this one costs a local drive nothing.
+    let request = ControlRequest::IsSent {
+        path: String::new(),
+    };
+    Config::default()
+        .store(&options)
+        .and_then(|store| client::send_to_running(&store, &request))
+        .is_ok_and(|response| response.is_some())
 }
 
 /// Returns the source of the project `name` in each drive that has it mounted.

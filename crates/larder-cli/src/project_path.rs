@@ -1,10 +1,11 @@
 //! Finds the server and the project of a PATH argument, for commands that use the REST API.
 
-use crate::location::{Location, path_bytes};
+use crate::location::{Location, outside_error, path_bytes};
 use crate::target::several_projects_error;
 use larder_core::{Error, Result};
 use larder_device::project_url::ProjectUrl;
 use larder_services::HOME;
+use larder_system::data_directory::is_device;
 use larder_system::source::{MountSource, Scope};
 use std::path::{Path, PathBuf};
 
@@ -32,8 +33,8 @@ impl ProjectPath {
     /// Parses `argument`.
     ///
     /// # Errors
-    /// `Invalid` for a local path outside any project, or a non-UTF-8 name; errors from
-    /// [`Location::parse_online`].
+    /// `Invalid` for a local path outside any project, or a non-UTF-8 name; `NotFound` for a
+    /// project that a device's mount does not have; errors from [`Location::parse_online`].
     pub fn parse(argument: &str) -> Result<Self> {
         let (source, project, path) = match Location::parse_online(Path::new(argument))? {
             Location::Project { project, path } => (None, project, path),
@@ -42,12 +43,7 @@ impl ProjectPath {
                 (Some(source), project, target.path)
             }
             Location::AllProjects(mount) => return Err(several_projects_error(&mount)),
-            Location::Outside(_) => {
-                let message = format!("{argument} is not in a Larder mount");
-                return Err(Error::invalid(message).with_hint(
-                    "give a path inside a mount, or a project path such as photos/2026",
-                ));
-            }
+            Location::Outside(_) => return Err(outside_error(Path::new(argument))),
         };
 
         let path = String::from_utf8(path_bytes(&path))
@@ -70,5 +66,14 @@ fn mounted_project(source: &Path) -> Result<(ProjectSource, String)> {
         Scope::Project(project) => project,
         Scope::Default | Scope::AllProjects => HOME.to_owned(),
     };
+    if is_device(&data) {
+        return Err(unknown_project_error(&project));
+    }
     Ok((ProjectSource::Drive(data), project))
+}
+
+/// Returns the error for a project that the user does not have.
+pub fn unknown_project_error(project: &str) -> Error {
+    Error::not_found(format!("project {project} does not exist"))
+        .with_hint("list your projects with `larder project list`")
 }

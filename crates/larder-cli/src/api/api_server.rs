@@ -4,7 +4,7 @@
 //! drive. The same handlers serve both.
 
 use crate::context::CliContext;
-use crate::project_path::{ProjectPath, ProjectSource};
+use crate::project_path::{ProjectPath, ProjectSource, unknown_project_error};
 use crate::{progress, prompt, target};
 use clap::Args;
 use larder_client::Session;
@@ -228,7 +228,7 @@ fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
 }
 
 /// Returns the local drive, or `None` if this machine only has a login to a server.
-fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
+pub fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
     let store = context.store()?;
     let is_local = context.options.data.is_some() || is_set_up(&store.data);
     // With neither a drive nor a login, pick the drive, because its error explains how to create
@@ -581,11 +581,7 @@ impl ApiServer {
         matches.extend(self.list::<Project>("/api/projects?deleted=true")?);
         matches.retain(|other| other.name == project);
         match &matches[..] {
-            [] => {
-                let message = format!("project {project} does not exist");
-                Err(Error::not_found(message)
-                    .with_hint("list your projects with `larder project list`"))
-            }
+            [] => Err(unknown_project_error(project)),
             [only] => Ok(only.id.clone()),
             several => {
                 let message = format!("{} projects are named {project}", several.len());

@@ -28,6 +28,19 @@ impl PathArgument {
         Ok(Self { argument, target })
     }
 
+    /// Returns the top of a project on the default server. The name is not parsed, because it would
+    /// be a relative path inside a mount.
+    pub fn project(name: String) -> Self {
+        Self {
+            argument: name.clone().into(),
+            target: ProjectPath {
+                source: None,
+                project: name,
+                path: String::new(),
+            },
+        }
+    }
+
     pub fn named(&self) -> NamedPath<'_> {
         NamedPath {
             argument: &self.argument,
@@ -78,21 +91,14 @@ fn all_projects(server: &ApiServer) -> Result<Vec<PathArgument>> {
             .position(|mount| [&project.id, &project.name].contains(&&mount.target.project));
         folders.push(match position {
             Some(position) => mounted.remove(position),
-            // The name is not parsed, because it would be a relative path inside another mount.
-            None => PathArgument {
-                argument: project.name.clone().into(),
-                target: ProjectPath {
-                    source: None,
-                    project: project.name,
-                    path: String::new(),
-                },
-            },
+            None => PathArgument::project(project.name),
         });
     }
     Ok(folders)
 }
 
-fn is_on(server: &ApiServer, source: &ProjectSource) -> bool {
+/// Returns true if `source` is the drive of `server`.
+pub(super) fn is_on(server: &ApiServer, source: &ProjectSource) -> bool {
     match source {
         ProjectSource::Drive(data) => server.store().is_some_and(|store| store.data == *data),
         ProjectSource::Server(url) => server

@@ -10,6 +10,7 @@ pub mod copy;
 mod device_link;
 pub mod folders;
 mod invite;
+mod local_folder;
 mod member;
 mod move_guard;
 mod password;

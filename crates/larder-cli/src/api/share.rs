@@ -3,8 +3,9 @@
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::folders::{self, PathArgument};
-use super::{format_expiry, parse_expiry, parse_size, readers, unsent};
+use super::{format_expiry, local_folder, parse_expiry, parse_size, readers, unsent};
 use crate::context::CliContext;
+use crate::location::is_local_path;
 use crate::named_path::NamedPath;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
@@ -48,12 +49,12 @@ enum ShareCommand {
     /// Lists the members of its project, the open invitations, and the working links of all members:
     /// to the item, to folders above it, to shared copies, and to items inside it.
     Readers {
-        /// A path in a mount, or a project path such as photos/2024
+        /// A path in a mount or a synced folder, or a project path such as photos/2024
         path: String,
     },
     /// Show the link that you have created for viewing a file or folder
     Show {
-        /// A path in a mount, or a project path such as photos/2024
+        /// A path in a mount or a synced folder, or a project path such as photos/2024
         path: String,
     },
     /// Remove a share link
@@ -68,7 +69,8 @@ enum ShareCommand {
 /// Arguments of `larder share add`.
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// File or folder to share: a path in a mount, or a project path such as photos/2024
+    /// File or folder to share: a path in a mount or a synced folder, or a project path such as
+    /// photos/2024
     path: String,
     /// Let people upload files to the folder without seeing its contents
     #[arg(long)]
@@ -111,9 +113,20 @@ impl ShareArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let path = match &self.command {
             ShareCommand::Add(CreateArgs { path, .. })
-            | ShareCommand::Remove { project: path, .. }
             | ShareCommand::Readers { path }
-            | ShareCommand::Show { path } => PathArgument::parse(path)?,
+            | ShareCommand::Show { path } => {
+                match local_folder::find(context, &self.server, Path::new(path))? {
+                    Some(path) => path,
+                    None => PathArgument::parse(path)?,
+                }
+            }
+            // A name means the project even inside a mount.
+            ShareCommand::Remove { project, .. }
+                if !project.contains('/') && !is_local_path(project) =>
+            {
+                PathArgument::project(project.clone())
+            }
+            ShareCommand::Remove { project, .. } => PathArgument::parse(project)?,
             ShareCommand::List { path } => {
                 list(context, &self.server, path.as_deref())?;
                 return Ok(ExitCode::SUCCESS);
@@ -280,7 +293,13 @@ fn show_own(
 
 /// Prints the links that reach `path`, or else those of all projects of which the user is a member.
 fn list(context: &CliContext, option: &ServerOption, path: Option<&Path>) -> Result<()> {
-    let folders = folders::expand(context, option, path)?;
+    let folders = if let Some(path) = path
+        && let Some(synced) = local_folder::find(context, option, path)?
+    {
+        vec![synced]
+    } else {
+        folders::expand(context, option, path)?
+    };
     let mut shares = Vec::new();
     let mut arguments = Vec::new();
     for folder in &folders {

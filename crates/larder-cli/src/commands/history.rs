@@ -4,7 +4,7 @@
 //! which is on the server. A device falls back to the part that it has seen only if its server is
 //! unreachable or does not know the path.
 
-use crate::api::api_server::{ApiObject, ApiServer, ServerOption};
+use crate::api::api_server::{ApiObject, ApiServer, ServerOption, local_drive};
 use crate::api::folders;
 use crate::api::undo::format_problems;
 use crate::context::CliContext;
@@ -21,6 +21,7 @@ use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp, existing};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
+use larder_device::origin_file::OriginFile;
 use larder_device::project_url::ProjectUrl;
 use larder_drive::Clock;
 use larder_rest_proto::{
@@ -29,6 +30,7 @@ use larder_rest_proto::{
 use larder_services::HOME;
 use larder_system::data_directory::is_device;
 use larder_system::paths::check_service_disk;
+use larder_system::source::MountSource;
 use larder_system::time::{self, to_local};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -395,7 +397,10 @@ impl PathHistory {
 
     /// Returns the history of `path` in a project of the default server.
     fn in_project(context: &CliContext, project: String, path: String) -> Result<Self> {
-        let server = ServerOption::default().find(context)?;
+        // `--data` may name a device, which stands for its server.
+        let origin = OriginFile::read(&context.store()?.data).ok().flatten();
+        let url = origin.map(|origin| origin.server);
+        let server = ServerOption::default().or(url.as_deref()).find(context)?;
         let api_path = match server.project_api_path(&project) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let hint =
@@ -621,6 +626,14 @@ impl PathHistory {
 /// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
 /// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
+    if is_on_other_machine(context, path.as_deref())? {
+        let Some(path) = path else {
+            return Err(Error::invalid("only the server can purge all projects")
+                .with_hint("give a path, or run this on the server"));
+        };
+        return purge_from_device(context, &path);
+    }
+
     let (store, path) = match path {
         Some(path) => context
             .resolve(&path)
@@ -635,14 +648,74 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     let response = progress::send_request(&store, StoreRequest::Purge { path }.into())
         .map_err(|error| explain_full_disk(error, &store, "run this command again"))?;
     let purged: u64 = client::decode(&response)?;
-    let freed_bytes = collect_garbage(&store)?;
+    print_purged(context, purged, collect_garbage(&store)?);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns true if the history of `argument`, or of all projects, is on a server that this machine
+/// is a device of.
+fn is_on_other_machine(context: &CliContext, argument: Option<&Path>) -> Result<bool> {
+    let source = match argument.map(Location::parse).transpose()? {
+        Some(Location::Mounted { target, .. }) => Some(target.source),
+        Some(Location::Project { project, .. }) => context.mounted_source(&project)?,
+        _ => None,
+    };
+    Ok(match source {
+        Some(source) => is_device(&MountSource::parse(&source).data),
+        None => local_drive(context)?.is_none_or(|store| is_device(&store.data)),
+    })
+}
+
+/// Has the server remove the deleted files at or below `argument` permanently. Its daily garbage
+/// collection frees their space.
+fn purge_from_device(context: &CliContext, argument: &Path) -> Result<ExitCode> {
+    let history = PathHistory::find(context, argument)?;
+    let named = history.named(argument);
+    history.request(context, Source::ServerOnly, |server, api_path| {
+        let path = encoded(&history.path);
+        let mut files: Vec<DeletedFile> =
+            server.list(&format!("{api_path}/trash?path={path}&recursive=true"))?;
+        files.retain(|file| named.contains(&file.path));
+        if files.is_empty() {
+            let message = format!("nothing was deleted at {}", argument.display());
+            return Err(Error::not_found(message)
+                .with_hint("list deleted files with `larder deleted FOLDER`"));
+        }
+
+        let mut purged = 0;
+        let mut outcome = Ok(ExitCode::SUCCESS);
+        for file in files {
+            let request = format!("{api_path}/trash/{}", encoded(&file.id));
+            // An entry may have gone with its folder.
+            match existing(server.request("DELETE", &request, None)) {
+                Ok(response) => purged += u64::from(response.is_some()),
+                // A hard link or a file in use must not keep the other files from being purged.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Locked) =>
+                {
+                    eprintln!("larder: {}", escape::line(error.message()));
+                    outcome = Ok(ExitCode::FAILURE);
+                }
+                Err(error) => {
+                    outcome = Err(error);
+                    break;
+                }
+            }
+        }
+        if purged > 0 || outcome.is_ok() {
+            print_purged(context, purged, 0);
+        }
+        outcome
+    })
+}
+
+fn print_purged(context: &CliContext, purged: u64, freed_bytes: u64) {
     let text = format_purged(&count(purged, "item"), freed_bytes)
         + "\nFiles that still exist keep their earlier versions";
     context.print(
         &text,
         &json!({ "purged": purged, "freed_bytes": freed_bytes }),
     );
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Permanently removes the earlier versions of a file. On the server, also frees their space. Exits

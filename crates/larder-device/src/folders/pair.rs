@@ -182,6 +182,23 @@ impl SyncPair {
         path.is_some_and(|path| path.starts_with('/'))
     }
 
+    /// Returns the project's ID and the folder in it, if the pair belongs to the login with the ID
+    /// `login`.
+    ///
+    /// # Errors
+    /// Errors from reading the pair's state.
+    pub fn destination(&self, login: &str) -> Result<Option<(&str, DrivePath)>> {
+        let Some(remote) = self.remote.strip_prefix(&format!("{login}/")) else {
+            return Ok(None);
+        };
+        let (project, first_path) = remote.split_once('/').unwrap_or((remote, ""));
+        let path = match PairLocation::read(&self.data)?.last_path() {
+            Some(last_path) => last_path.clone(),
+            None => DrivePath::parse(first_path)?,
+        };
+        Ok(Some((project, path)))
+    }
+
     /// Returns true if a process is currently syncing this folder.
     pub fn is_running(&self) -> bool {
         is_syncing(&self.data)

@@ -9,6 +9,7 @@ use crate::support::server::{TestEnv, binary};
 use crate::support::{missing_requirement, skip};
 use serde_json::{Value, json};
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 impl Team {
@@ -21,14 +22,28 @@ impl Team {
         self.file(name).display().to_string()
     }
 
-    /// Runs a command in a folder of the mount. Like a user, it does not pass `--data`.
-    fn run_in(&self, folder: &str, arguments: &[&str]) -> ProcessOutput {
+    /// Like a user, this command does not pass `--data`.
+    fn user_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary());
-        command.args(arguments).current_dir(self.file(folder));
+        command.args(arguments);
         command.env("HOME", self.device.path("home"));
         command.env_remove("XDG_DATA_HOME");
         command.env_remove("XDG_CONFIG_HOME");
-        process::run(&mut command, TIMEOUT_SECS)
+        command
+    }
+
+    /// Runs a command in a folder of the mount.
+    fn run_in(&self, folder: &str, arguments: &[&str]) -> ProcessOutput {
+        let mut command = self.user_command(arguments);
+        process::run(command.current_dir(self.file(folder)), TIMEOUT_SECS)
+    }
+
+    /// Runs a command in a local folder of the device, and gives it anna's password.
+    fn run_as_anna(&self, folder: &str, arguments: &[&str]) -> ProcessOutput {
+        let mut command = self.user_command(arguments);
+        process::start(command.current_dir(self.device.path(folder)))
+            .feed(self.anna_password.as_bytes())
+            .finish(TIMEOUT_SECS)
     }
 
     /// Returns the rules of each project, in the order of the output.
@@ -272,40 +287,69 @@ fn a_path_in_the_mount_names_the_servers_side_of_a_copy_or_sync() {
     team.shut_down();
 }
 
-#[test]
-fn a_path_that_also_starts_with_a_project_is_refused() {
-    let Some(team) = Team::start() else { return };
-    let mounted = team.mount();
-    let local = team.device.path("local");
-    fs::create_dir(&local).expect("the folder is created");
+/// Checks that every command with a PATH refuses `photos` in `folder`, and offers `choices`.
+#[track_caller]
+fn assert_two_meanings(env: &TestEnv, folder: &Path, choices: &[&str]) {
+    let local = env.path("local");
+    fs::create_dir_all(&local).expect("the folder is created");
     fs::write(local.join("diary"), "secret").expect("the file is written");
     let local = local.display().to_string();
-    let run_in = |folder: &str, arguments: &[&str]| {
-        let mut command = team.device.command(arguments);
-        process::run(command.current_dir(team.file(folder)), TIMEOUT_SECS)
-    };
 
     for arguments in [
         &["sync", &local, "photos"][..],
         &["publish", &local, "photos"],
         &["admin", "schedule", "add", &local, "photos"],
         &["copy", &local, "photos"],
+        &["copy", "photos", &local],
         &["share", "add", "photos"],
+        &["share", "list", "photos"],
+        &["share", "readers", "photos"],
+        &["share", "show", "photos"],
+        &["search", "text", "photos"],
         &["undo", "photos", "--since", "1h"],
         &["versions", "photos"],
+        &["versions", "photos", "--purge"],
         &["deleted", "photos"],
+        &["deleted", "photos", "--purge"],
+        &["restore", "photos"],
+        &["restore", "./a", "--to", "photos"],
         &["status", "photos"],
         &["pin", "photos"],
+        &["unpin", "photos"],
+        &["exclude", "photos"],
+        &["include", "photos"],
+        &["rules", "--in", "photos"],
+        &["fetch", "photos"],
+        &["free", "photos"],
+        &["admin", "why", "photos"],
+        &["push", "photos"],
+        &["limit", "photos"],
+        &["transfers", "photos"],
         &["pause", "photos"],
+        &["resume", "photos"],
+        &["admin", "cancel", "photos"],
         &["conflicts", "photos"],
+        &["admin", "events", "photos"],
+        &["admin", "forget", "photos"],
+        &["admin", "manifest", "photos"],
+        &["admin", "stats", "photos"],
+        &["admin", "unlock", "photos"],
+        &["admin", "url", "photos"],
     ] {
-        let refused = run_in("private", arguments);
-        let choices = ["./photos", &team.argument("photos")];
+        let refused = process::run(env.command(arguments).current_dir(folder), TIMEOUT_SECS);
         assert!(
             refused.code() == 2 && choices.iter().all(|path| refused.stderr.contains(path)),
             "{arguments:?}: {refused}"
         );
     }
+}
+
+#[test]
+fn a_path_that_also_starts_with_a_project_is_refused() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let choices = ["./photos", &team.argument("photos")];
+    assert_two_meanings(&team.device, &team.file("private"), &choices);
 
     // A path has one meaning if no project has its first name, or in the top folder.
     for (folder, path, url) in [
@@ -315,11 +359,19 @@ fn a_path_that_also_starts_with_a_project_is_refused() {
     ] {
         let source = tempfile::tempdir().expect("the temporary folder is created");
         fs::write(source.path().join("diary"), "secret").expect("the file is written");
-        run_in(folder, &["sync", &source.path().to_string_lossy(), path]).ok();
+        let source = source.path().to_string_lossy();
+        let mut sync = team.device.command(&["sync", &source, path]);
+        process::run(sync.current_dir(team.file(folder)), TIMEOUT_SECS).ok();
         assert_eq!(team.anna().ok("GET", url, &[], b"").text(), "secret");
     }
     let leaked = team.owner().send("GET", "/dav/photos/diary", &[], b"");
     assert_eq!(leaked.expect("the server responds").status, 404);
+
+    let unknown = team.run(&["share", "add", &team.argument("typo/a")]);
+    assert!(
+        unknown.stderr.contains("project typo does not exist"),
+        "{unknown}"
+    );
 
     // A mount of one project does not list the others, so the server is asked for their names.
     let single = TestEnv::new().with_mount(TIMEOUT_SECS);
@@ -329,11 +381,110 @@ fn a_path_that_also_starts_with_a_project_is_refused() {
     single
         .run(&["mount", &url, &dir, "--daemon"], TIMEOUT_SECS)
         .ok();
-    let mut sync = single.command(&["sync", &local, "private/notes"]);
-    let refused = process::run(sync.current_dir(&dir), TIMEOUT_SECS);
-    assert!(refused.stderr.contains("./private/notes"), "{refused}");
-    single.run(&["umount", &dir], TIMEOUT_SECS).ok();
+    assert_two_meanings(&single, &single.mount_point(), &["./photos"]);
+
+    // Without the server, a relative path still works.
+    fs::write(single.mount_point().join("note"), "text").expect("the file is written");
     mounted.stop();
+    team.shut_down();
+    let mut status = single.command(&["status", "note"]);
+    process::run(status.current_dir(&dir), TIMEOUT_SECS).ok();
+    single.run(&["umount", &dir], TIMEOUT_SECS).ok();
+}
+
+#[test]
+fn a_servers_mount_of_one_project_knows_the_other_projects() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new().with_mount(TIMEOUT_SECS);
+    let server = env.start();
+    env.run(&["project", "add", "photos"], TIMEOUT_SECS).ok();
+    server.client().ok("PUT", "/dav/home/note", &[], b"text");
+    let dir = env.path("single");
+    fs::create_dir(&dir).expect("the folder is created");
+    let [source, point] = [env.data_dir(), dir.clone()].map(|path| path.display().to_string());
+    env.run(&["mount", &source, &point, "--daemon"], TIMEOUT_SECS)
+        .ok();
+
+    let run = |path| process::run(env.command(&["versions", path]).current_dir(&dir), 60);
+    let (refused, listed) = (run("photos/a"), run("note"));
+    env.run(&["umount", &point], TIMEOUT_SECS).ok();
+    assert!(refused.stderr.contains("./photos/a"), "{refused}");
+    listed.ok();
+}
+
+#[test]
+fn a_device_without_a_mount_uses_the_servers_history() {
+    let Some(team) = Team::start() else { return };
+    let mut anna = team.anna();
+    for folder in ["trip", "trip/day"] {
+        anna.ok("MKCOL", &format!("/dav/private/{folder}"), &[], b"");
+    }
+    for name in ["trip/a", "trip/day/b", "trip/day/c", "trip2", "doc", "doc"] {
+        anna.ok("PUT", &format!("/dav/private/{name}"), &[], name.as_bytes());
+    }
+    for name in ["trip/a", "trip/day/b", "trip/day", "trip2"] {
+        anna.ok("DELETE", &format!("/dav/private/{name}"), &[], b"");
+    }
+
+    team.run_as_anna("", &["deleted", "--purge", "private/trip"])
+        .ok();
+    let listed = team.run_as_anna("", &["deleted", "private", "--json"]).ok();
+    let listed: Value = serde_json::from_str(&listed.stdout).expect("the JSON is valid");
+    assert_eq!(listed["deleted"].as_array().map(Vec::len), Some(1));
+    for arguments in [
+        &["restore", "private/trip2"][..],
+        &["versions", "private/doc"],
+        &["versions", "private/doc", "--purge"],
+        &["undo", "private", "--since", "1h", "--dry-run"],
+    ] {
+        team.run_as_anna("", arguments).ok();
+    }
+
+    team.owner().ok("PUT", "/dav/photos/a", &[], b"");
+    team.owner().ok("DELETE", "/dav/photos/a", &[], b"");
+    for (arguments, reason) in [
+        (&["deleted", "--purge"][..], "only the server"),
+        (&["deleted", "--purge", "private/trip"], "nothing was"),
+        (&["deleted", "--purge", "photos"], "owner"),
+    ] {
+        let refused = team.run_as_anna("", arguments);
+        assert!(
+            refused.code() != 0 && refused.stderr.contains(reason),
+            "{refused}"
+        );
+    }
+    team.shut_down();
+}
+
+#[test]
+fn a_path_in_a_synced_folder_can_be_shared() {
+    let Some(team) = Team::start() else { return };
+    let folder = team.device.path("Documents");
+    fs::create_dir_all(folder.join("photos")).expect("the folder is created");
+    fs::write(folder.join("a.pdf"), "text").expect("the file is written");
+    let run = |arguments: &[&str]| team.run_as_anna("Documents", arguments);
+    run(&["sync", ".", "private/docs"]).ok();
+    run(&["share", "readers", "./a.pdf"]).ok();
+    run(&["sync", "--keep", ".", "private/docs"]).ok();
+    run(&["push", "--wait"]).ok();
+
+    let file = folder.join("a.pdf").display().to_string();
+    let outputs = [
+        ["share", "add", &file],
+        ["share", "show", "./a.pdf"],
+        ["share", "readers", "a.pdf"],
+        ["share", "list", &file],
+    ]
+    .map(|arguments| run(&arguments));
+    let refused = run(&["share", "add", "photos", "--yes"]);
+    run(&["stop"]).ok();
+
+    for output in outputs {
+        assert!(output.stdout.contains(" private/docs/a.pdf"), "{output}");
+    }
+    assert!(refused.stderr.contains("./photos"), "{refused}");
     team.shut_down();
 }
 
