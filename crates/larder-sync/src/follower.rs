@@ -68,11 +68,16 @@ impl FeedFailure {
     pub fn new(error: &Error, earlier: Option<&Self>) -> Self {
         Self {
             message: error.to_string(),
-            // The generic code does not say that the login is at fault.
-            needs_login: error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied,
+            needs_login: needs_login(error),
             since: earlier.map_or_else(Instant::now, |earlier| earlier.since),
         }
     }
+}
+
+/// Returns true if `error` says that the server has rejected this device's token.
+pub(crate) fn needs_login(error: &Error) -> bool {
+    // The generic code does not say that the login is at fault.
+    error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied
 }
 
 struct FollowTask {

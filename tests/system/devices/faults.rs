@@ -311,6 +311,40 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
 }
 
 #[test]
+fn waiting_push_of_a_revoked_device_fails_with_the_cause() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let device = world.mount();
+    assert!(names(&world.device.mount_point()).is_empty());
+    let mut folders = vec![world.device.mount_point()];
+    for (command, options) in [("sync", &["--keep"][..]), ("publish", &[])] {
+        let folder = world.device.path(command);
+        fs::create_dir(&folder).expect("the folder is created");
+        fs::write(folder.join("old"), b"text").expect("the file is written");
+        let (local, remote) = (folder.display().to_string(), format!("home/{command}"));
+        let add = [&[command, &local, &remote], options].concat();
+        world.device.run(&add, 60).ok();
+        folders.push(folder);
+    }
+    world.device.run(&["push", "--wait"], 60).ok();
+
+    let devices = world.server_env.json(&["access", "list"], 30);
+    let id = devices[0]["id"].as_str().expect("there is an id");
+    world.server_env.run(&["access", "remove", id], 30).ok();
+    // Each push but the first also meets the failure of the previous one.
+    for folder in folders {
+        fs::write(folder.join("new"), b"text").expect("the file is written");
+        let failed = world.device.run(&["push", "--wait"], 60);
+        let cause = failed.stderr.lines().find(|line| {
+            line.contains("not sent") && line.contains("larder login") && !line.contains("waiting")
+        });
+        assert!(failed.code() == 1 && cause.is_some(), "{failed}");
+    }
+    world.shut_down(device);
+}
+
+#[test]
 fn changes_of_a_revoked_device_are_held_after_a_new_login() {
     let Some(world) = RemoteWorld::new() else {
         return;

@@ -611,18 +611,25 @@ impl RequestHandler {
     /// minutes.
     ///
     /// # Errors
-    /// `Invalid` on a server, `NoSpace` if files could not be stored on this device, and
-    /// `Unavailable` if changes remain when the time is up.
+    /// `Invalid` on a server, `NoSpace` if files could not be stored on this device, `Denied` if the
+    /// device has been revoked, and `Unavailable` if changes remain when the time is up.
     pub fn push(&self, selected: Option<&str>, wait: Duration) -> Result<PushResponse> {
         let Some(device) = self.opened().device() else {
             return Err(Error::invalid("this is not a mount of a server's project"));
         };
         device.reload_addresses();
 
+        // A project that waits for another one sends nothing, and would not notice a revocation.
+        let mut projects = self.covered(selected)?;
+        projects.sort_by_cached_key(|covered| {
+            let session = covered.project.remote_session();
+            session.is_some_and(|session| session.pusher.status().is_ok_and(|s| s.awaits_copies))
+        });
+
         let started = tick();
         let mut response = PushResponse::default();
-        let mut failures = Vec::new();
-        for covered in self.covered(selected)? {
+        let mut failures: Vec<Error> = Vec::new();
+        for covered in projects {
             let Some(session) = covered.project.remote_session() else {
                 continue;
             };
@@ -634,6 +641,8 @@ impl RequestHandler {
             // One project that is stuck must not keep the others from being sent.
             let pushed = if wait.is_zero() {
                 self.flush(session, started)
+            } else if failures.iter().any(|e| e.kind() == ErrorKind::Denied) {
+                covered.wait_until_sent(session, Duration::ZERO)
             } else {
                 covered.wait_until_sent(session, wait.saturating_sub(tick().since(started)))
             };
@@ -807,10 +816,12 @@ impl CoveredProject<'_> {
         let status = session.pusher.status()?;
         if status.entries > 0 || failures.is_empty() {
             let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
-            let mut error = Error::unavailable(format!(
-                "{} not sent: {reason}",
-                changes_are(status.entries)
-            ));
+            let message = format!("{} not sent: {reason}", changes_are(status.entries));
+            let mut error = if status.needs_login && !status.is_held {
+                Error::denied(message)
+            } else {
+                Error::unavailable(message)
+            };
             if session.pusher.uploads().pause_reason()?.is_some() {
                 error = error.with_hint("`larder transfers` lists the files that wait");
             }

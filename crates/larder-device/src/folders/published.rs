@@ -8,7 +8,7 @@ use larder_policy::folder_sync::MaxDelete;
 use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_policy::{Direction, Retry};
 use larder_sync::folder::{IGNORE_MEMORY_DIR, ScanSchedule, Wakeup};
-use larder_sync::{PublishSettings, PublishStatus};
+use larder_sync::{PublishScanner, PublishSettings, PublishStatus};
 use larder_system::random;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +102,7 @@ pub(super) fn run(
         match scanned {
             Ok(()) => {
                 retry.succeeded();
-                let when_sent = outcome_of_scan(publication.status());
+                let when_sent = || outcome_of_scan(publication.status(), &scanner);
                 wait_for_changes(env, runner, session, &mut schedule, &when_sent)?;
             }
             Err(error) => {
@@ -115,7 +115,12 @@ pub(super) fn run(
 }
 
 /// Returns the state of the folder once the changes that the scan has found have been sent.
-fn outcome_of_scan(status: PublishStatus) -> Outcome {
+fn outcome_of_scan(status: PublishStatus, scanner: &PublishScanner) -> Outcome {
+    match scanner.find_unpurged() {
+        Ok(None) => {}
+        Ok(Some(path)) => return unpurged_outcome(&String::from_utf8_lossy(&path)),
+        Err(error) => return Outcome::from(&error),
+    }
     if let Some(reason) = status.warning {
         return Outcome::Failed(Failure { reason, hint: None });
     }
@@ -130,25 +135,45 @@ fn outcome_of_scan(status: PublishStatus) -> Outcome {
     })
 }
 
+fn unpurged_outcome(path: &str) -> Outcome {
+    let hint = "remove the file for good with `larder deleted --purge` and its path in the \
+                project, or ask an owner of the project to do so; first save any version that you \
+                need, because the server may have its only copy";
+    Outcome::Failed(Failure {
+        reason: format!(
+            "{path} is ignored, but members can still find it in the project's history"
+        ),
+        hint: Some(hint.to_owned()),
+    })
+}
+
 /// Waits until the next scan is due, and meanwhile reports whether the changes have been sent.
 fn wait_for_changes(
     env: &FolderEnv,
     runner: &Runner,
     session: &RemoteSession,
     schedule: &mut ScanSchedule<'_>,
-    when_sent: &Outcome,
+    when_sent: &dyn Fn() -> Outcome,
 ) -> Result<()> {
     while !runner.is_stopped() {
         let status = session.pusher.status()?;
         let (outcome, timeout) = if status.entries == 0 {
-            (when_sent.clone(), Duration::MAX)
+            match when_sent() {
+                outcome @ Outcome::Waiting(_) => (outcome, STALLED_CHECK_INTERVAL),
+                outcome => (outcome, Duration::MAX),
+            }
         } else if let Some(hold) = env.limiter.gate().hold(Direction::Up, false) {
             (Outcome::from(&hold.error()), Duration::MAX)
         } else if status.is_held {
             let reason = "`larder push` lists the changes from before the last login";
             (Outcome::Paused(reason.to_owned()), STALLED_CHECK_INTERVAL)
         } else if let Some(reason) = status.stall_reason {
-            (Outcome::Waiting(reason), STALLED_CHECK_INTERVAL)
+            let outcome = if status.needs_login {
+                Outcome::Failed(Failure { reason, hint: None })
+            } else {
+                Outcome::Waiting(reason)
+            };
+            (outcome, STALLED_CHECK_INTERVAL)
         } else {
             (Outcome::Transferring, SENDING_CHECK_INTERVAL)
         };

@@ -28,6 +28,7 @@ mod unsent;
 mod uploader;
 mod uploads;
 
+use crate::follower::needs_login;
 use crate::mirror::HELD_REASON;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use chunk_upload::ChunkUploader;
@@ -59,6 +60,8 @@ const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_PROGRESS_WAIT: Duration = Duration::from_millis(100);
 /// Why the deletions that end a move have not been sent.
 const AWAITS_COPIES_REASON: &str = "moved files are still being uploaded to their new project";
+/// Why the changes of a published folder have not been sent.
+const AWAITS_SCAN_REASON: &str = "the published folder has to be checked for ignored files first";
 
 static POOL: Pool = Pool::new("larder-push", 4, 64);
 
@@ -75,6 +78,10 @@ pub struct PushStatus {
     pub stall_kind: Option<ErrorKind>,
     /// True if the changes wait for the user's decision. See [`Mirror::set_device`].
     pub is_held: bool,
+    /// True if the server rejected this device's token in the last attempt.
+    pub needs_login: bool,
+    /// True if the changes wait for moved files to be uploaded to another project.
+    pub awaits_copies: bool,
     /// Bytes of content uploaded since startup.
     pub sent_bytes: u64,
     /// The number of rejected changes that have been resolved since startup.
@@ -149,6 +156,7 @@ struct PushState {
 struct Stall {
     kind: ErrorKind,
     reason: String,
+    needs_login: bool,
     at: Instant,
     /// The bytes that had been uploaded by then.
     sent_bytes: u64,
@@ -220,12 +228,15 @@ impl Pusher {
 
         let state = self.shared.state.lock();
         let is_held = self.shared.mirror.is_held()?;
+        let awaits_copies = self.uploads().awaits_copies()?;
         let (stall_kind, stall_reason) = if is_held {
             (None, Some(HELD_REASON.to_owned()))
         } else if let Some(reason) = self.uploads().pause_reason()? {
             (None, Some(reason))
-        } else if self.uploads().awaits_copies()? {
+        } else if awaits_copies {
             (None, Some(AWAITS_COPIES_REASON.to_owned()))
+        } else if mirror.awaits_scan() && state.stall.is_none() {
+            (None, Some(AWAITS_SCAN_REASON.to_owned()))
         } else {
             let stall = state.stall.as_ref();
             stall
@@ -239,6 +250,8 @@ impl Pusher {
             stall_reason,
             stall_kind,
             is_held,
+            needs_login: state.stall.as_ref().is_some_and(|stall| stall.needs_login),
+            awaits_copies,
             sent_bytes,
             resolved,
             conflicts,
@@ -250,9 +263,11 @@ impl Pusher {
     /// files are stored on this device.
     ///
     /// If some files cannot be stored ([`larder_drive::UnsavedFiles`]), this retries a few times
-    /// and then returns false without waiting for the full `timeout`.
+    /// and then returns false without waiting for the full `timeout`. It also returns false as soon
+    /// as the server rejects this device's token.
     pub fn wait(&self, timeout: Duration) -> Result<bool> {
-        let deadline = Instant::now() + timeout;
+        let started = Instant::now();
+        let deadline = started + timeout;
         let _waiter = Waiter::new(&self.shared);
         let drive = &self.shared.chunk_upload.drive;
         let mut retries = 0;
@@ -264,7 +279,9 @@ impl Pusher {
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
-            let needs_user = self.needs_user()?;
+            // An earlier rejection does not count, because the user may have logged in since.
+            let is_rejected = |stall: &Stall| stall.needs_login && stall.at >= started;
+            let needs_user = self.needs_user()? || state.stall.as_ref().is_some_and(is_rejected);
             let has_given_up = is_sent && retries == MAX_UNSAVED_RETRIES;
             if state.stopped || Instant::now() >= deadline || has_given_up || needs_user {
                 return Ok(false);
@@ -541,10 +558,13 @@ impl PushTask {
         {
             tracing::warn!(%error, "upload stalled");
             self.wakeup.notify_all();
+        } else if needs_login(error) {
+            self.wakeup.notify_all();
         }
         state.stall = Some(Stall {
             kind: error.kind(),
             reason,
+            needs_login: needs_login(error),
             at: Instant::now(),
             sent_bytes: self.chunk_upload.sent_bytes(),
         });
