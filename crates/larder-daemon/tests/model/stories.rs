@@ -650,9 +650,9 @@ fn a_moved_folder_gets_its_purged_files_from_the_cache() {
 }
 
 #[test]
-fn the_trash_offers_a_purged_file_only_if_it_is_cached() {
+fn the_trash_offers_a_purged_file_only_if_it_is_cached_and_the_purge_went_unseen() {
     // Only Anna's laptop downloads files.
-    for (user, is_offered) in [(Ben, false), (Anna, true)] {
+    for (user, is_cached) in [(Ben, false), (Anna, true)] {
         for (path, has_gap) in [("home/x.txt", false), ("home/a", false), ("home/a", true)] {
             let mut operations = vec![
                 trash(user, path),
@@ -670,6 +670,7 @@ fn the_trash_offers_a_purged_file_only_if_it_is_cached() {
 
             let history = play(operations);
             let (_, is_restored) = history.steps.last().expect("there are steps");
+            let is_offered = is_cached && has_gap;
             assert_eq!(*is_restored, is_offered, "{user:?} {path} {has_gap}");
         }
     }

@@ -339,7 +339,6 @@ impl<'a> Trash<'a> {
         if let Some(outbox) = catalog.outbox()
             && outbox.was_purged_on_server(item.node.id)?
             && !item.is_unsent
-            && !self.is_cached(item)?
         {
             return Ok(false);
         }
@@ -359,16 +358,6 @@ impl<'a> Trash<'a> {
         };
         let occupant = existing(catalog.lookup_local(parent, &name))?;
         Ok(occupant.is_none_or(|occupant| occupant.id != node.id))
-    }
-
-    /// Returns true if this device can create `item` again. A folder that had contents is only
-    /// worth as much as they are.
-    fn is_cached(&self, item: &TrashItem) -> Result<bool> {
-        if item.node.is_folder() {
-            return Ok(self.stored_in(item.id).next().is_none());
-        }
-        let local_bytes = self.drive.contents().residency(&item.node)?.bytes;
-        Ok(local_bytes == item.node.size_bytes())
     }
 
     fn present(&self, stored: impl Iterator<Item = Result<TrashItem>>) -> Result<Vec<TrashItem>> {

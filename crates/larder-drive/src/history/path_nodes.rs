@@ -234,9 +234,14 @@ impl History<'_> {
         }
     }
 
-    /// Returns the node, or `None` if the catalog no longer has it. Unlike `retained_node`, this
-    /// may return a permanently deleted node.
+    /// Returns the node, or `None` if the catalog or a device's server no longer has it. Unlike
+    /// `retained_node`, this may return a permanently deleted node.
     pub(super) fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
+        if let Some(outbox) = self.catalog().outbox()
+            && outbox.was_purged_on_server(id)?
+        {
+            return Ok(None);
+        }
         existing(self.catalog().node(id))
     }
 }

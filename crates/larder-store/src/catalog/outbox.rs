@@ -42,7 +42,7 @@ pub trait Outbox {
     /// even if a process has it open.
     fn was_removed_on_server(&self, node: NodeId) -> Result<bool>;
 
-    /// Returns true if the server is known to have purged a node that is in the trash.
+    /// Returns true if the server is known to have purged a deleted node.
     fn was_purged_on_server(&self, node: NodeId) -> Result<bool>;
 
     /// Returns true if the server may lack some of a file's content, because a device hosts it.

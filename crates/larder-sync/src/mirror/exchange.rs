@@ -4,6 +4,7 @@
 use super::acknowledged::{acknowledged_record, is_same_session};
 use super::catalog::Mirror;
 use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error};
+use super::purged::check_after_purge_record;
 use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
@@ -118,7 +119,7 @@ impl Mirror {
             records.push(cursor_record(cursor));
         }
         if has_purged {
-            records.extend(self.trash_check_record());
+            records.push(check_after_purge_record());
         }
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
@@ -139,8 +140,8 @@ impl Mirror {
             tracing::debug!(%error, "cannot renew the id range");
         }
         // The check stays due, so the next read of the feed repeats it.
-        if !more && let Err(error) = self.check_trash() {
-            tracing::debug!(%error, "cannot check the trash against the server's history");
+        if !more && let Err(error) = self.check_purges() {
+            tracing::debug!(%error, "cannot check what the server has purged");
         }
         Ok((changes, more))
     }
@@ -158,7 +159,7 @@ impl Mirror {
         if self.is_recovering()
             || self.cursor()? != *after
             || self.acknowledged_cursor()?.is_some()
-            || self.is_trash_unchecked()?
+            || self.due_purge_check()?.is_some()
         {
             return Ok(false);
         }

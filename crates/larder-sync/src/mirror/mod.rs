@@ -12,7 +12,7 @@
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
 //! - `databases` updates a database and its journals together, once they are no longer in use.
 //! - `moves` moves files to another project, or holds their deletion until their copies are sent.
-//! - `trash` finds out which items of the desktop's trash the server has purged.
+//! - `purged` finds out which deleted nodes the server has purged.
 //!
 //! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when
 //! changes are sent, and [`crate::conflict`] handles rejections.
@@ -27,13 +27,13 @@ mod exchange;
 mod hold;
 pub(crate) mod ids;
 mod moves;
+mod purged;
 mod reconcile;
 mod reconcile_progress;
 mod refresh;
 mod sent_times;
 mod single_flight;
 mod subtrees;
-mod trash;
 mod update;
 
 pub(crate) use acknowledged::is_same_session;

@@ -307,7 +307,7 @@ impl Mirror {
 
         let _store_guard = self.store_lock.lock();
         let mut records = vec![ReconcileProgress::record(None)];
-        records.extend(self.trash_check_record());
+        records.extend(self.check_after_gap_record()?);
         if let Some(cursor) = &progress.cursor {
             records.push(cursor_record(Cursor(cursor.clone())));
         }

@@ -7,6 +7,7 @@ use super::{dirty, keys, queue, versions};
 use larder_core::{
     Attrs, Error, Location, ManifestRoot, NodeId, OutboxStep, QueuedEntry, Removal, Result,
 };
+use larder_store::Catalog;
 use larder_store::catalog::{RawTable, is_backup_name};
 use larder_store::kv_catalog::{Txn, decode, encode};
 use std::collections::BTreeSet;
@@ -377,6 +378,12 @@ fn last_entry(txn: &Txn<'_>, folder: NodeId) -> Result<Option<QueuedEntry>> {
         }
     }
     Ok(None)
+}
+
+/// Returns true for a file that was deleted locally with content that the server has never had.
+pub(crate) fn has_unsent_removal(catalog: &dyn Catalog, id: NodeId) -> Result<bool> {
+    let record = catalog.record(RawTable::Removals, &keys::node_record(id))?;
+    Ok(record.is_some_and(|record| record != REMOVED_ON_SERVER))
 }
 
 /// For a file that was deleted locally with unsent content, returns the content that the server has

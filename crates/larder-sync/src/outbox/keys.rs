@@ -53,8 +53,8 @@ pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
 pub(super) const VERSION_BYTES: &[u8] = b"version-bytes";
 /// Record key for the progress of the files whose upload was interrupted, in JSON.
 pub(crate) const PROGRESS: &[u8] = b"progress";
-/// Record key that exists while the server may have purged items of the trash without saying which.
-pub(crate) const TRASH_UNCHECKED: &[u8] = b"trash-unchecked";
+/// Record key that exists while the server may have purged deleted nodes without saying which.
+pub(crate) const PURGES_UNCHECKED: &[u8] = b"trash-unchecked";
 /// Record key for the id under which the server knows this device.
 pub(crate) const DEVICE: &[u8] = b"device";
 /// Record key for the number below which entries belong to a previous device, in JSON. The outbox

@@ -6,6 +6,7 @@
 //!
 //! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion
 //!   makes unnecessary. `versions` decides which replaced content is sent nevertheless.
+//! - `short_lived` cancels the entries of deleted items that the server is known to lack.
 //! - `pauses` makes a pause follow its file, and lets a deletion end an upload.
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
@@ -38,6 +39,7 @@ mod queue;
 mod queued_removals;
 mod rewrite;
 mod server_state;
+mod short_lived;
 mod times;
 mod versions;
 
@@ -45,6 +47,7 @@ pub(crate) use backups::expect_saved_contents;
 pub(crate) use conflicts::{mark_revived_step, received_record, redacted};
 pub(crate) use database_conflict::{LocalVersion, copy_of};
 pub(crate) use dirty::{mark_stale, request_refresh};
+pub(crate) use file_removal::has_unsent_removal;
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
 pub(crate) use marks::Mark;

@@ -137,9 +137,11 @@ pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     let described: Vec<Item> = Item::touched_by(&entry.steps).collect();
 
     for step in &entry.steps {
-        if let OutboxStep::Unlink { node, .. } = step {
-            // A node that was purged earlier has been created again since.
-            Mark::Purged.set(txn, *node, false)?;
+        // A node that was purged earlier has been created again since.
+        match step {
+            OutboxStep::Create { node, .. } => Mark::Purged.set(txn, node.node.id, false)?,
+            OutboxStep::Unlink { node, .. } => Mark::Purged.set(txn, *node, false)?,
+            _ => {}
         }
     }
 

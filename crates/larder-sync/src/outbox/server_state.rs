@@ -162,6 +162,8 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<bo
 
 /// Replaces a node with the server's state, unless the node has local changes or is newer.
 fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Result<()> {
+    // Another device may have created a purged node again.
+    Mark::Purged.set(txn, remote.node.id, false)?;
     if dirty::is_node_dirty(txn, remote.node.id)? {
         return Ok(());
     }
