@@ -329,6 +329,16 @@ impl Mirror {
                     {
                         steps.remove(index);
                     }
+                    // The steps that only made room for the file go too.
+                    Some(file) if file.is_file() && self.stays_purged(&file)? => {
+                        steps.remove(index);
+                        steps.retain(|step| match step {
+                            OutboxStep::Unlink { at, .. } => *at != to,
+                            OutboxStep::Create { node, .. } => !node.node.is_folder(),
+                            OutboxStep::UndeleteEmpty { .. } => false,
+                            _ => true,
+                        });
+                    }
                     Some(node) => {
                         // The server marks only the folders that it undeletes.
                         if comes_back_empty && steps.len() < MAX_STEPS {
@@ -365,6 +375,23 @@ impl Mirror {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns true if a purged file must not be created again for a mere rename, link or restore:
+    /// it was taken to another project, or this device lacks its content.
+    fn stays_purged(&self, file: &Node) -> Result<bool> {
+        if self.is_cached(file)? && self.origin.new_place(file.id)?.is_none() {
+            return Ok(false);
+        }
+
+        let writes_file =
+            |step: &OutboxStep| step.subject() == Some(file.id) && step.manifest_root().is_some();
+        for entry in self.store.entries() {
+            if entry?.steps.iter().any(writes_file) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn resolve_steps<'a>(

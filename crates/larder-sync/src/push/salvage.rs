@@ -5,12 +5,16 @@
 //! is therefore uploaded as a separate file in the recovery folder, with zeros in place of the lost
 //! bytes. It never replaces an intact file: the original file reverts to the server's version.
 //!
+//! The same happens to a partial edit of a file that has been taken to another project, except that
+//! the separate file is paused. It stays on this device until its user resumes or deletes it.
+//!
 //! A chunk counts as lost only if the server explicitly reports it missing. Any error may be
 //! transient, so errors leave the entry unchanged.
 
 use super::chunk_upload::ChunkUploader;
 use super::uploader::Uploader;
 use crate::RetryStage;
+use crate::outbox::Redirect;
 use bytes::Bytes;
 use larder_core::{
     ChunkId, Error, ErrorKind, LocatedExtent, ManifestBuilder, ManifestCursor, ManifestEntry,
@@ -107,6 +111,11 @@ impl Uploader {
         let rewrite = self.with_options(RetryStage::Recover, |options| {
             self.mirror.recover_salvaged(&entry, options)
         })?;
+        for Redirect { from, to, .. } in &rewrite.redirected {
+            if self.chunk_upload.origin.new_place(*from)?.is_some() {
+                self.uploads.hold_back(*to)?;
+            }
+        }
         self.mirror.rewrite(rewrite, Vec::new())?;
         Ok(true)
     }

@@ -273,6 +273,14 @@ impl Uploads {
         Ok(())
     }
 
+    /// Pauses a file that is about to be created.
+    pub(super) fn hold_back(&self, file: NodeId) -> Result<()> {
+        self.edit_pauses(|paths| {
+            paths.0.insert(file, Pause::Requested);
+            Ok(())
+        })
+    }
+
     /// Ends all pauses at or below `root`. The caller resumes the fetches, and wakes the pusher.
     ///
     /// # Errors

@@ -2,8 +2,8 @@
 //! missing. Another device may be hosting that content.
 
 use larder_core::{
-    ChunkId, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
-    Timestamp,
+    ChunkId, DrivePath, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId,
+    NodeKind, Timestamp,
 };
 use larder_device_proto::{MAX_FETCH_CHUNKS, RulesRecord};
 use larder_drive::{
@@ -11,7 +11,7 @@ use larder_drive::{
     fetch,
 };
 use larder_policy::NetworkMode;
-use larder_store::catalog::NewNode;
+use larder_store::catalog::{NewNode, Replace};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Durability, KvCatalog, Op};
 use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader};
@@ -358,6 +358,54 @@ fn copy_of_a_purged_file_is_recovered_and_does_not_block_the_outbox() {
         .map(|entry| entry.name.to_string())
         .collect();
     assert_eq!(names, ["copy (incomplete)", "second copy (incomplete)"]);
+}
+
+#[test]
+fn rename_of_a_purged_file_that_is_not_cached_is_dropped() {
+    let server = Server::new();
+    let chunks = Arc::<MemoryChunks>::default();
+    let (_, _, shared) = create_remote_file(&server, &chunks);
+    let device = Device::new(&server, &chunks);
+    let [from, to] = ["file", "renamed"].map(|name| (ROOT, Name::new(name).expect("valid name")));
+    let replace = Replace::Nothing;
+    device.commit(Op::Rename { from, to, replace });
+
+    server.remove(ROOT, "file");
+    server.purge(10);
+    server.missing_chunks.lock().extend(shared);
+    let mirror = device.deps.mirror.clone();
+    device.push();
+    for catalog in [&server.catalog, mirror.local()] {
+        assert_eq!(catalog.list(ROOT, None, 1).expect("the root is listed"), []);
+    }
+}
+
+#[test]
+fn partial_edit_of_a_file_that_was_taken_back_stays_on_the_device() -> larder_core::Result<()> {
+    let server = Server::new();
+    let chunks = Arc::<MemoryChunks>::default();
+    let (file, longer, shared) = create_remote_file(&server, &chunks);
+    let device = Device::new(&server, &chunks);
+    device.write(file, &longer);
+
+    server.split(ROOT, "file");
+    server.purge(10);
+    let file_in_other_project = NodeId(u64::MAX);
+    make_hosted(&server, file_in_other_project, &shared);
+    device.create("other", ManifestRoot::default());
+    let (drive, uploads) = (
+        device.drive.clone(),
+        device.uploader(Instant::now()).uploads,
+    );
+    device.push();
+
+    let sent = server.catalog.list(ROOT, None, 10)?;
+    assert!(matches!(&sent[..], [only] if only.name.as_bytes() == b"other"));
+    let kept = drive.resolve(&DrivePath::parse("/Recovered/file (incomplete)")?)?;
+    let written_bytes = kept.manifest_root().map(|root| root.allocated_bytes);
+    assert_eq!(written_bytes, Some(CHUNK_BYTES as u64));
+    assert_eq!(uploads.paused_nodes()?, [kept.id]);
+    Ok(())
 }
 
 #[test]
