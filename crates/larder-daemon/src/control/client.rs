@@ -419,8 +419,8 @@ fn round_trip(
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{
-        Attach, CountWrittenFiles, Emblems, FindUnsent, IsSent, Metrics, Push, Status, Why,
-        WhyFetched,
+        Attach, CountWrittenFiles, Emblems, FindUnsent, FindUnsentMove, IsSent, Metrics, Push,
+        Status, Why, WhyFetched,
     };
     matches!(
         request,
@@ -431,6 +431,7 @@ fn is_read_only(request: &ControlRequest) -> bool {
             | Status { .. }
             | Emblems { .. }
             | FindUnsent { .. }
+            | FindUnsentMove { .. }
             | IsSent { .. }
             | Metrics
             | Push { .. }

@@ -161,6 +161,13 @@ impl RequestHandler {
             ControlRequest::FindUnsent { project, path } => {
                 encode(self.find_unsent(&project, &DrivePath::from_text(&path)?))
             }
+            ControlRequest::FindUnsentMove { project, path } => {
+                let path = DrivePath::from_text(&path)?;
+                encode(match opened.device() {
+                    Some(device) => larder_device::unsent::find_move(device, &project, &path),
+                    None => Ok(None),
+                })
+            }
             ControlRequest::PutBack => encode(self.put_back(selected)),
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {

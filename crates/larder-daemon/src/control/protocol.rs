@@ -77,6 +77,13 @@ pub enum ControlRequest {
         /// The path in the project, as the REST API spells it.
         path: String,
     },
+    /// Name a project from which files have come to a path, in a move that is not fully sent.
+    FindUnsentMove {
+        /// The destination's ID or name.
+        project: String,
+        /// The path in the destination, as the REST API spells it.
+        path: String,
+    },
     /// Restore the files whose move to another project has not been uploaded yet.
     PutBack,
     /// Send or discard the changes that are held because of a new login.
