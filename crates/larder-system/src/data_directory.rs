@@ -19,14 +19,16 @@ pub const ORIGIN_FILE: &str = "origin.json";
 pub const RESTORED_FILE: &str = "restored.json";
 
 /// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
-/// of a new file system, Larder's own small files, and the lock file of the process that is
-/// creating the drive.
-const IGNORED_ENTRIES: [&str; 5] = [
+/// of a new file system, Larder's own small files, the lock file of the process that is creating the
+/// drive, and the state and list of folders that an earlier release has synced without a drive.
+const IGNORED_ENTRIES: [&str; 7] = [
     "lost+found",
     ORIGIN_FILE,
     RESTORED_FILE,
     FORMAT_FILE,
     "lock",
+    ".larder-sync",
+    "folders.json",
 ];
 
 /// Returns true if `data` is the data directory of a device, which mirrors a server's projects.
