@@ -326,4 +326,34 @@ mod tests {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }
+
+    #[test]
+    fn the_directory_of_another_server_says_where_earlier_changes_are() {
+        let login = serde_json::json!({
+            "url": "https://second",
+            "account": "2222222222222222",
+            "user": "anna",
+            "device": "laptop",
+            "device_id": "d1",
+            "token": "secret",
+        });
+        let login: RegisteredServer = serde_json::from_value(login).expect("the login is valid");
+        let data = tempfile::tempdir().expect("the folder is created");
+        let origin = OriginFile {
+            server: "https://first".to_owned(),
+            account: "1111111111111111".to_owned(),
+            ..OriginFile::default()
+        };
+        origin.save(data.path()).expect("the file is written");
+        let hint = || {
+            let found = find_device(&login, Some(data.path().to_owned()));
+            let error = found.map(drop).expect_err("the directory is refused");
+            error.hint().expect("there is a hint").to_owned()
+        };
+        assert_eq!(hint(), "choose another directory with --data");
+
+        std::fs::create_dir(data.path().join(EARLIER_FOLDER)).expect("the folder is created");
+        let command = format!("`larder status --data {}`", data.path().display());
+        assert!(hint().contains(&command), "{}", hint());
+    }
 }

@@ -4,12 +4,16 @@ use super::in_sandboxes;
 use crate::support::release::device::Device;
 use crate::support::release::drive::Drive;
 use crate::support::release::{
-    Fixture, Machine, RELEASES, TIMEOUT_S, assert_files, item, items, text,
+    Fixture, Machine, RELEASES, TIMEOUT_S, assert_files, await_files, item, items, text,
 };
 use crate::support::remote::names;
 use crate::support::server::{PASSWORD, binary};
 use crate::support::world::snapshot_tree;
 use crate::support::{eventually, process};
+use larder_store::catalog::RawTable;
+use larder_store::catalog::record_keys::settings::{LIMIT_TOTAL, LIMIT_UP};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
+use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -302,6 +306,115 @@ fn a_folder_that_an_earlier_release_still_publishes_is_refused_until_that_ends()
     );
 }
 
+/// Stores limits in the stopped device in `data`, as `larder limit` did.
+fn store_limits(data: &Path, limits: [(&str, &str); 2]) -> larder_core::Result<()> {
+    let deps = LogDeps {
+        boot_id: String::new(),
+        random: larder_system::random::fill,
+        key: None,
+        trace: None,
+    };
+    let store = LogStore::open(data, LogSettings::default(), &deps)?;
+    let now = larder_drive::Clock::system().now();
+    let ops = limits.map(|(key, rate)| Op::SetRecord {
+        table: RawTable::Settings,
+        key: key.into(),
+        value: Some(rate.into()),
+    });
+    let catalog = KvCatalog::open(store.kv(), now, (0, 0))?;
+    catalog.commit(Commit::new(now, ops.into(), Durability::Power))?;
+    store.close()
+}
+
+#[test]
+fn a_published_folder_passes_on_the_limits_that_its_device_lacks() {
+    in_sandboxes(
+        || archives_of(&[WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let stores = PathBuf::from(machine.path(".local/share/larder-published"));
+            let limits = [(LIMIT_UP, "2MiB/s"), (LIMIT_TOTAL, "3MiB/s")];
+            store_limits(&stores.join(&names(&stores)[0]), limits).expect("they are stored");
+
+            let _drive = start_server(&fixture);
+            machine.ok(&["publish", &machine.path("Footage"), "photos/footage"]);
+            assert!(eventually(|| names(&stores).is_empty()));
+
+            machine.stop();
+            let limits = machine.json(&["limit", "--data", &data_dir(machine)]);
+            let rates = ["down", "up", "total"].map(|key| text(&limits[key]));
+            assert_eq!(rates, ["50MiB/s", "40MiB/s", "3MiB/s"]);
+        },
+    );
+}
+
+fn damage_journals(state_root: &str) {
+    for pair in names(Path::new(state_root)) {
+        let journal = Path::new(state_root).join(pair).join("journal");
+        if journal.exists() {
+            fs::write(journal, [7; 100]).expect("the journal is overwritten");
+        }
+    }
+}
+
+/// Puts the sync state where it is if the folders ran with `--data`.
+fn move_sync_state(machine: &Machine, data: &str) {
+    fs::create_dir_all(data).expect("the folder is created");
+    let state_root = machine.path(".local/share/.larder-sync");
+    fs::rename(state_root, format!("{data}/.larder-sync")).expect("the state is moved");
+}
+
+#[test]
+fn a_damaged_journal_in_a_chosen_directory_is_a_problem_before_its_folder_runs() {
+    in_sandboxes(
+        || archives_of(&[WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let machine = fixture.machine("laptop");
+            let data = data_dir(&machine);
+            move_sync_state(&machine, &data);
+            damage_journals(&format!("{data}/.larder-sync"));
+
+            let _drive = start_server(&fixture);
+            let point = machine.path("Larder");
+            machine.ok(&["mount", "--daemon", "--data", &data, URL, &point]);
+            let problems = problems_of(&machine, "Notes");
+            assert_eq!(problems.len(), 1, "{problems:?}");
+            assert!(problems[0].to_string().contains("cannot be read"));
+        },
+    );
+}
+
+#[test]
+fn a_schedule_waits_for_the_data_directory_that_has_its_journal() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT, WITHOUT_ACCOUNT]),
+        |archive| {
+            let fixture = Fixture::unpack(archive);
+            let device = Device::of(&fixture);
+            let machine = &device.machine;
+            let data = machine.path("chosen");
+            move_sync_state(machine, &data);
+            let drive = start_server(&fixture);
+
+            let status = || machine.run(&["status"]).stdout;
+            let problem = "its sync state is in another data directory";
+            assert!(status().contains(problem), "{}", status());
+
+            machine.ok(&["folders", "start", "--data", &data]);
+            assert!(!status().contains(problem), "{}", status());
+            let schedules = machine.json(&["admin", "schedule", "list"]);
+            let id = text(&item(&schedules, "remote_path", "home/scans")["id"]);
+            machine.ok(&["admin", "schedule", "run", id]);
+            await_files(&device.manifest["folders"]["scheduled"], |path| {
+                drive.read(&format!("home/scans/{path}"))
+            });
+        },
+    );
+}
+
 #[test]
 fn a_scheduled_folder_with_a_damaged_journal_is_one_problem() {
     in_sandboxes(
@@ -310,13 +423,7 @@ fn a_scheduled_folder_with_a_damaged_journal_is_one_problem() {
             let fixture = Fixture::unpack(archive);
             let device = Device::of(&fixture);
             let machine = &device.machine;
-            let root = machine.path(".local/share/.larder-sync");
-            for pair in names(Path::new(&root)) {
-                let journal = Path::new(&root).join(pair).join("journal");
-                if journal.exists() {
-                    fs::write(journal, [7; 100]).expect("the journal is overwritten");
-                }
-            }
+            damage_journals(&machine.path(".local/share/.larder-sync"));
             let _drive = start_server(&fixture);
             device.start_unmounted();
 
