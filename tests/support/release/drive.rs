@@ -179,12 +179,18 @@ impl<'a> Drive<'a> {
     }
 
     fn assert_history(&self) {
+        // Without `--data`, a command would prefer the `home` that another test has mounted.
+        let data = self.data_dir();
+        let restore = |arguments: &[&str]| {
+            self.machine
+                .ok(&[&["restore", "--data", &data], arguments].concat());
+        };
+
         let properties = self.endpoint.send(ADMIN, "PROPFIND", HOME_FILE, "").text();
         assert!(properties.contains(">blue<"), "{properties}");
         assert_files(&self.manifest["first_versions"], |path| {
             let copy = format!("{path}.first");
-            self.machine
-                .ok(&["restore", path, "--version", "1", "--to", &copy]);
+            restore(&[path, "--version", "1", "--to", &copy]);
             self.read(&copy)
         });
 
@@ -195,7 +201,7 @@ impl<'a> Drive<'a> {
             "{names:?}"
         );
         let made_at = self.machine.fixture.made_at();
-        let deleted = self.machine.json(&["deleted", "home"]);
+        let deleted = self.machine.json(&["deleted", "home", "--data", &data]);
         for path in paths(&self.manifest["deleted"]) {
             let name = path.split('/').nth(1).expect("the path is in a project");
             let entry = item(&deleted["deleted"], "path", name);
@@ -203,7 +209,7 @@ impl<'a> Drive<'a> {
             if let Some(author) = self.manifest["deleted_by"][name].as_str() {
                 assert_eq!(entry["by"]["user"], author, "{entry}");
             }
-            self.machine.ok(&["restore", &format!("home/{name}")]);
+            restore(&[&format!("home/{name}")]);
         }
         assert_files(&self.manifest["deleted"], |path| self.read(path));
     }
