@@ -107,6 +107,13 @@ impl Absences {
         self.is_saved = false;
     }
 
+    /// Forgets a file whose deletion the server has accepted.
+    pub(in crate::folder) fn forget(&mut self, node: NodeId) {
+        if self.files.remove(&node.0).is_some() {
+            self.is_saved = false;
+        }
+    }
+
     /// Looks at each name again. An absence ends if the file itself is back, or if another file has
     /// taken the name in time.
     pub(crate) fn review(&mut self, presence: impl Fn(&[u8], &ChangeToken) -> Presence) {

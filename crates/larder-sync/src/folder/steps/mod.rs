@@ -468,6 +468,11 @@ impl Round<'_> {
 
         let mut kept_folders = Vec::new();
         for (change, outcome) in changes.iter().zip(outcomes) {
+            if let (Ok(()), [OutboxStep::Unlink { node, .. }]) = (&outcome, &change.entry.steps[..])
+            {
+                self.absences.lock().forget(*node);
+            }
+
             match outcome {
                 Ok(())
                     if change
