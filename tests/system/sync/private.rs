@@ -244,9 +244,14 @@ fn a_deleted_folder_that_stays_for_its_excluded_files_loses_its_links() {
         server.client().ok("PUT", &photo, &[], b"visible");
         device.sync(&[]);
     };
+    let sync_with_warning = || {
+        let output = device.run(&[]);
+        let is_reported = output.stdout.contains("trip was deleted here, but stays");
+        assert!(output.code() != 0 && is_reported, "{output}");
+    };
     let delete_folder = || {
         fs::remove_dir_all(device.path("trip")).expect("the folder is removed");
-        device.sync(&[]);
+        sync_with_warning();
     };
     let raw = format!("{DAV}/trip/a.raw");
     let works = |link: &str| {
@@ -269,7 +274,7 @@ fn a_deleted_folder_that_stays_for_its_excluded_files_loses_its_links() {
 
     // Each run tries to delete the folder again, which must not end a newer link.
     let (_, second) = share(&env, &["home/docs/trip"]);
-    device.sync(&[]);
+    sync_with_warning();
     receive_photo();
     assert!(!works(&first) && works(&second));
     delete_folder();
@@ -549,4 +554,57 @@ fn ignoring_a_published_file_never_purges_the_last_copy_of_a_version() {
     }
     assert!(eventually(|| purged.map(has_history) == [false; 2]));
     assert_eq!(kept.map(has_history), [true; 4]);
+
+    // Each of those files is a problem until it is purged.
+    let problems = || device.env.json(&["status"], TIMEOUT_SECS)["device_problems"].to_string();
+    let is_listed = |name: &str| problems().contains(&format!("{name} is ignored"));
+    assert!(eventually(|| kept.into_iter().any(is_listed)));
+    assert!(problems().contains("larder deleted --purge"));
+    let purge = |name: &str| {
+        let path = format!("home/shared/{name}");
+        env.run(&["deleted", "--purge", &path], TIMEOUT_SECS).ok();
+        device.env.run(&["push"], TIMEOUT_SECS);
+    };
+    purge("docs");
+    assert!(eventually(|| is_listed("replaced")), "{}", problems());
+    purge("replaced");
+    assert!(eventually(|| problems() == "null"), "{}", problems());
+}
+
+#[test]
+fn a_queued_file_that_is_ignored_before_a_restart_is_never_sent() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let run = |arguments: &[&str]| device.env.run(arguments, TIMEOUT_SECS);
+    let has = |name: &str| exists(&server, &format!("/dav/home/shared/{name}"));
+    device.write("first", "first");
+    run(&["publish", text(&device.path("")), "home/shared"]).ok();
+    run(&["push", "--wait"]).ok();
+
+    run(&["limit", "--metered"]).ok();
+    for name in ["deleted", "diary", "film"] {
+        device.write(name, name);
+    }
+    let queued = || device.env.json(&["push"], TIMEOUT_SECS)["changes"].as_u64();
+    assert!(
+        eventually(|| queued() == Some(3)),
+        "{}",
+        run(&["push", "--json"])
+    );
+    run(&["stop"]).ok();
+
+    fs::remove_file(device.path("deleted")).expect("the file is removed");
+    device.write(".larderignore", "diary");
+    // A file that has changed would stay in the history if the server ever got it.
+    device.write("diary", "second entry");
+    run(&["limit", "--online"]).ok();
+    run(&["folders", "start"]).ok();
+    assert!(eventually(|| has("film")), "{}", device.env.log());
+    run(&["push", "--wait"]).ok();
+    for name in ["deleted", "diary"] {
+        let url = format!("/api/projects/home/versions?path=shared/{name}");
+        let history = server.client().send("GET", &url, &[], b"");
+        assert_eq!(history.expect("the server responds").status, 404);
+    }
 }

@@ -72,6 +72,10 @@ pub struct Mirror {
     pub(super) device_lock: Mutex<()>,
     /// True if the changes of the published folder have all been queued.
     pub(super) is_scanned: AtomicBool,
+    /// See [`Mirror::await_scan`].
+    pub(super) awaits_scan: AtomicBool,
+    /// True if that wait has ended, and [`Mirror::cancel_withdrawn`] has not run since.
+    pub(super) may_have_withdrawn: AtomicBool,
     /// Is called whenever the whole mirror has been reconciled.
     pub(super) reconcile_listener: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Held while subtrees are being loaded.
@@ -118,6 +122,9 @@ pub(super) struct MoveState {
     pub(super) is_waiting: AtomicBool,
     /// Set if the last look at the outbox has found held deletions, and nothing to send.
     pub(super) standstill: Mutex<Option<Standstill>>,
+    /// The last node that has moved here without all of its history, when it did, and the users who
+    /// can still read that history.
+    pub(super) left_history: Mutex<Option<(NodeId, Timestamp, Vec<String>)>>,
 }
 
 /// An outbox in which every entry waits, some of them for uploads in other projects.
@@ -174,6 +181,8 @@ impl Mirror {
             server_request_lock: Mutex::new(()),
             device_lock: Mutex::new(()),
             is_scanned: AtomicBool::new(false),
+            awaits_scan: AtomicBool::new(false),
+            may_have_withdrawn: AtomicBool::new(false),
             reconcile_listener: Mutex::default(),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
@@ -214,6 +223,7 @@ impl Mirror {
         mirror.store.edit(now(), Durability::Power, |txn| {
             outbox::start_session(txn, session_id)
         })?;
+        mirror.await_scan()?;
         mirror.ids = mirror.reserve_ids(is_new)?;
         Ok(mirror)
     }

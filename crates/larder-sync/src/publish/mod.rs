@@ -9,13 +9,15 @@
 //! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
 //! - `unscanned` notices local changes while no scan can.
-//! - `restored` finds the items that the server has lost in a restore.
+//! - `restored` finds the items that the server has lost in a restore, and `history` finds the
+//!   ignored files that it has not purged.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
 //! See `docs/design/published-folders.md`.
 
 mod content;
 mod exclusions;
+mod history;
 mod in_place;
 mod known_folder;
 mod owner_only;
@@ -440,7 +442,11 @@ impl PublishState {
             changed_folders
         };
 
-        self.register_preexisting_files()?;
+        // The hashes of a queued file must not leave either, if it turns out to be ignored.
+        let mirror = self.deps.mirror.as_ref();
+        if !mirror.is_some_and(|mirror| mirror.awaits_scan()) {
+            self.register_preexisting_files()?;
+        }
         PublishScan::new(self, watcher, changed_folders)?.run()?;
         // The scan may have found more files that the project already has.
         self.register_preexisting_files()

@@ -12,6 +12,7 @@
 //! | `p`, path hash (16 bytes) | marks the local path of such a name |
 //! | `n`, node id (8 bytes) | the folder id and the name hash |
 //! | `r`, node id (8 bytes) | marks a file that still has to be reported |
+//! | `w`, node id (8 bytes) | the local path of an ignored file that may still be in the history |
 //! | `l` | [`PublishSettings::login_hash`](super::PublishSettings::login_hash) when all files were last reported |
 //! | `f` | the [`FolderId`] of the local folder |
 //! | `t` | the path and the node of the folder in the project |
@@ -22,7 +23,7 @@
 use crate::folder::scanner::FolderId;
 use larder_core::{ChunkId, DrivePath, Error, ManifestRoot, Name, Node, NodeId, Result};
 use larder_device_proto::RulesRecord;
-use larder_policy::folder_sync::{ChangeToken, ItemId};
+use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::{PAGE_SIZE, RawRecord, RawTable, paginate, records};
 use larder_store::{Catalog, Op};
 use serde::de::DeserializeOwned;
@@ -41,6 +42,8 @@ const TARGET_KEY: &[u8] = b"t";
 const IGNORE_FILE_KEY: &[u8] = b"e";
 /// The key prefix for files that have to be reported.
 const UNREPORTED: &[u8] = b"r";
+/// The key prefix for files that were withdrawn because they are ignored.
+const IGNORED_FILES: &[u8] = b"w";
 /// The key for the rules that the last scan applied.
 const RULES_KEY: &[u8] = b"s";
 /// The key for the local items that those rules named.
@@ -219,16 +222,41 @@ pub(super) fn last_login(catalog: &dyn Catalog) -> Result<Option<Vec<u8>>> {
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
 pub(super) fn unreported(catalog: &dyn Catalog, limit: usize) -> Result<Vec<NodeId>> {
-    let records = catalog.records_page(RawTable::Published, Some(UNREPORTED), limit)?;
-    let keys = records
-        .iter()
-        .map_while(|(key, _)| key.strip_prefix(UNREPORTED));
-    let invalid = || Error::corrupt("invalid record of an unreported file");
-    let node = |key: &[u8]| {
-        key.first_chunk::<8>()
-            .map(|id| NodeId(u64::from_be_bytes(*id)))
-    };
-    keys.map(|key| node(key).ok_or_else(invalid)).collect()
+    let records = node_records(catalog, UNREPORTED, limit)?;
+    Ok(records.into_iter().map(|(node, _)| node).collect())
+}
+
+/// Returns up to `limit` ignored files that may still be in the history, with their local paths.
+pub(super) fn ignored_files(
+    catalog: &dyn Catalog,
+    limit: usize,
+) -> Result<Vec<(NodeId, TreePath)>> {
+    node_records(catalog, IGNORED_FILES, limit)
+}
+
+/// Returns the operation that adds a file to [`ignored_files`], or without a `path`, removes it.
+pub(super) fn set_ignored_file(node: NodeId, path: Option<&[u8]>) -> Op {
+    let key = [IGNORED_FILES, &node.0.to_be_bytes()].concat();
+    set(key, path.map(<[u8]>::to_vec))
+}
+
+/// Returns up to `limit` records whose keys consist of `prefix` and a node id.
+fn node_records(
+    catalog: &dyn Catalog,
+    prefix: &[u8],
+    limit: usize,
+) -> Result<Vec<(NodeId, Vec<u8>)>> {
+    let mut found = Vec::new();
+    for (key, value) in catalog.records_page(RawTable::Published, Some(prefix), limit)? {
+        let Some(id) = key.strip_prefix(prefix) else {
+            break;
+        };
+        let Some(id) = id.first_chunk::<8>() else {
+            return Err(Error::corrupt("invalid record of a published file"));
+        };
+        found.push((NodeId(u64::from_be_bytes(*id)), value));
+    }
+    Ok(found)
 }
 
 /// Returns the operation that records that a file has to be reported.

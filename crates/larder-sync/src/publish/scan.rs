@@ -12,7 +12,7 @@ use super::exclusions::Exclusions;
 use super::owner_only::is_owner_only;
 use super::records::{
     PublishedItem, hidden_names, is_hidden_path, item, item_by_node, items, mark_unreported,
-    set_hidden, set_hidden_path,
+    set_hidden, set_hidden_path, set_ignored_file,
 };
 use super::wanted_item::WantedItem;
 use crate::Mirror;
@@ -118,6 +118,9 @@ impl<'a> PublishScan<'a> {
         let last_hash = shared.patterns_hash.lock().replace(filter.hash);
         let exclusions = Exclusions::load(shared, &tree)?;
         let has_same_exclusions = last_hash == Some(filter.hash) && !exclusions.needs_full_scan;
+        if !has_same_exclusions && let Some(mirror) = &shared.deps.mirror {
+            mirror.await_scan()?;
+        }
         let changed = if is_same_folder && has_same_exclusions {
             changed
         } else {
@@ -189,6 +192,10 @@ impl<'a> PublishScan<'a> {
         for (folder, item) in std::mem::take(&mut self.missing).into_values() {
             self.shared.withdraw(folder, &item)?;
         }
+        if let Some(mirror) = &self.shared.deps.mirror {
+            mirror.record_compared();
+        }
+
         for (item, previous) in saved_files {
             self.publish_item(item, Some(previous), Descend::All)?;
         }
@@ -1074,6 +1081,12 @@ impl PublishState {
                     value: Some(item.manifest_root.digest().to_vec()),
                     mode: XattrMode::Any,
                 });
+            }
+            if let Withdrawal::Ignored { path, .. } = reason
+                && !self.is_in_place()
+                && !item.is_folder
+            {
+                ops.push(set_ignored_file(item.node, Some(path)));
             }
             ops.push(Op::Unlink {
                 parent: folder,

@@ -120,7 +120,7 @@ impl PublishState {
     }
 
     /// Returns the published item at `path`, which is not empty.
-    fn item_at(&self, root: NodeId, path: &[u8]) -> Result<Option<PublishedItem>> {
+    pub(super) fn item_at(&self, root: NodeId, path: &[u8]) -> Result<Option<PublishedItem>> {
         let mut found: Option<PublishedItem> = None;
         for name in path.split(|byte| *byte == b'/') {
             let Ok(name) = Name::new(name) else {

@@ -50,7 +50,7 @@ pub enum StepOutcome {
     Skipped,
     /// The outbox is empty, apart from the entries that wait for a paused file.
     Idle,
-    /// Pushes are paused, or the outbox [is held](Mirror::is_held).
+    /// Pushes are paused, or the outbox [is held](Mirror::is_held) or waits for a scan.
     Paused,
     /// All entries are waiting. The next one is due after this delay.
     Deferred(Duration),
@@ -316,6 +316,18 @@ impl Uploader {
     }
 
     fn send_batch(&mut self) -> Result<StepOutcome> {
+        if self.mirror.awaits_scan() {
+            return Ok(StepOutcome::Paused);
+        }
+        if let Err(error) = self.mirror.cancel_withdrawn() {
+            let is_paused = self.chunk_upload.check_pause().is_err();
+            return if is_paused {
+                Ok(StepOutcome::Paused)
+            } else {
+                Err(error)
+            };
+        }
+
         let mut batch = self.next_batch()?;
         if batch.entries.is_empty() {
             let has_outbox_changed =

@@ -1,18 +1,22 @@
 //! Tests that publishing obeys ignore files at any depth, and the permissions of new items.
 
 use super::{Device, publish_status, settings, start, start_with};
-use larder_core::NodeId;
+use larder_core::{NodeId, OutboxStep};
 use larder_drive::Clock;
-use larder_sync::{ChangedFolders, PublishStatus};
-use larder_testkit::Server;
+use larder_sync::{ChangedFolders, PublishStatus, StepOutcome};
+use larder_testkit::{Request, Server};
+use parking_lot::Mutex;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 use tempfile::TempDir;
 
 /// A device with a published folder.
 struct Host {
+    server: Arc<Server>,
     device: Device,
     /// The parent of the published folder.
     outer: TempDir,
@@ -20,8 +24,10 @@ struct Host {
 
 impl Host {
     fn with(files: &[&str]) -> Self {
+        let server = Server::new();
         let host = Self {
-            device: Device::new(&Server::new(), &Arc::default()),
+            device: Device::new(&server, &Arc::default()),
+            server,
             outer: tempfile::tempdir().expect("the temporary folder is created"),
         };
         for path in files {
@@ -239,4 +245,73 @@ fn items_are_published_once_their_folder_is_no_longer_private() {
     scanner.scan(&top).expect("the folder is scanned");
     assert_eq!(host.listed(), ["in", "in/film", "in/new"]);
     assert_eq!(publication.status().warning, None);
+}
+
+#[test]
+fn patterns_follow_a_renamed_folder() {
+    let host = Host::with(&["a/film", "a/secret/diary"]);
+    host.write(".larderignore", "a/secret/");
+    host.publish();
+
+    fs::rename(host.dir().join("a"), host.dir().join("b")).expect("the folder is renamed");
+    for _ in 0..2 {
+        let warning = host.publish().warning.expect("the pattern is outdated");
+        assert!(warning.contains("renamed to b"), "{warning}");
+        assert_eq!(host.listed(), ["b", "b/film"]);
+    }
+}
+
+#[test]
+fn queued_items_that_are_ignored_or_deleted_since_are_never_sent() -> larder_core::Result<()> {
+    let host = Host::with(&["arrived", "film"]);
+    let (server, mirror) = (&host.server, &host.device.deps.mirror);
+    host.publish();
+    server.loses_response.store(true, Ordering::Relaxed);
+    assert!(mirror.push(&mirror.claim_from(0, 99)?).is_err());
+    server.hosted_files.lock().clear();
+
+    // As after a restart, all entries count as sent.
+    for path in ["deleted", "diary", "new", "taxes/2026/return"] {
+        host.write(path, path);
+    }
+    host.publish();
+    mirror.claim_from(0, 99)?;
+    let sent = Arc::new(Mutex::new(Vec::new()));
+    let names = sent.clone();
+    *server.fault.lock() = Some(Box::new(move |request| {
+        if let Request::Entry(entry) = request {
+            let touched = entry.steps.iter().map(OutboxStep::touched);
+            let locations = touched.flat_map(|touched| touched.names);
+            let mut names = names.lock();
+            names.extend(locations.map(|(_, name)| name.to_string()));
+        }
+        Ok(())
+    }));
+
+    fs::remove_file(host.dir().join("deleted")).expect("the file is removed");
+    host.write(".larderignore", "arrived\ndiary\ntaxes");
+    server.are_rules_unreachable.store(true, Ordering::Relaxed);
+    assert!(
+        publish_status(&host.device, &host.dir(), None)
+            .last_error
+            .is_some()
+    );
+    server.are_rules_unreachable.store(false, Ordering::Relaxed);
+    let mut uploader = host.device.uploader(Instant::now());
+    uploader.report(larder_policy::push::PushEvent::FlushRequested);
+    assert!(matches!(uploader.step(Instant::now()), StepOutcome::Paused));
+
+    host.publish();
+    assert_eq!(host.listed(), ["film", "new"]);
+    let Host { server, device, .. } = host;
+    device.push();
+    // The server already has `arrived`, so it has to get the deletion.
+    assert_eq!(*sent.lock(), ["new", "arrived"]);
+    assert_eq!(server.hosted_files.lock().len(), 3);
+    assert!(
+        server
+            .lookup(NodeId::ROOT, &larder_core::Name::new("arrived")?)?
+            .is_none()
+    );
+    Ok(())
 }
