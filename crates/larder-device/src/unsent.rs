@@ -1,12 +1,12 @@
-//! Finds the unsent changes that a new share link would miss.
+//! Finds the unsent changes that a new share link, or the list of a file's readers, would miss.
 //!
 //! For example, Anna deletes the private photos in a folder, and shares the folder at once. Until
 //! the server has the deletions, the link would show those photos.
 
 use crate::device::Device;
-use crate::folders::pair::SyncPair;
+use crate::folders::pair::{PairRecord, SyncPair};
 use crate::folders::{Folder, FolderMode};
-use larder_core::{DrivePath, Result};
+use larder_core::{DrivePath, Result, existing};
 use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::join;
 use larder_sync::folder::find_unsent;
@@ -44,6 +44,54 @@ pub fn find(device: &Device, project: &str, path: &DrivePath) -> Result<UnsentAt
         }
     }
     Ok(unsent)
+}
+
+/// Like [`find`], for a pair that only commands sync, and that the device therefore does not know.
+/// `login` and `project` are IDs.
+///
+/// # Errors
+/// Errors from reading the pair's state.
+pub fn find_in_pair(
+    pair: &SyncPair,
+    login: &str,
+    project: &str,
+    path: &DrivePath,
+) -> Result<UnsentAt> {
+    let remote = match pair.destination(login)? {
+        Some((synced, remote)) if synced == project => remote,
+        _ => return Ok(UnsentAt::Nothing),
+    };
+    let Some(part) = covered_part(&remote, path) else {
+        return Ok(UnsentAt::Nothing);
+    };
+
+    let sync_deletions = PairRecord::read(&pair.data).is_none_or(|record| !record.keeps_deleted);
+    find_unsent(&pair.data, &pair.local, &part, sync_deletions)
+}
+
+/// Returns the name of a project from which this device has moved something to `path`, above it or
+/// below it, if the server does not have the whole move yet. `project` is an ID or a name.
+///
+/// # Errors
+/// Errors from the store.
+pub fn find_move(device: &Device, project: &str, path: &DrivePath) -> Result<Option<String>> {
+    let Ok(destination) = device.session(Some(project)) else {
+        return Ok(None);
+    };
+
+    for source in device.projects() {
+        let Ok(session) = &source.session else {
+            continue;
+        };
+        for copy in session.mirror().unreported_copies(destination.number)? {
+            // A copy without a path may have been replaced by a save.
+            let moved = existing(destination.drive.path_of(copy))?.unwrap_or_default();
+            if covered_part(&moved, path).is_some() {
+                return Ok(Some(source.known.name.clone()));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the path within the folder at `remote` that a link to `shared` covers, if any.

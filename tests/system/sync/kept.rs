@@ -109,6 +109,39 @@ fn a_link_waits_for_the_deletions_in_a_synced_folder() {
 }
 
 #[test]
+fn a_link_is_refused_while_a_folder_that_was_synced_once_has_deletions() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    for name in ["private", "public", "other"] {
+        device.write(name, name);
+    }
+    device.sync(&[]);
+    let url = format!("http://{}", server.address());
+    let is_refused = |path: &str| {
+        let arguments = ["share", "add", "--yes", "--server", &url, path];
+        let output = process::start(&mut device.env.command(&arguments))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS);
+        let is_refused = output.stderr.contains("repeat the `larder sync`");
+        assert_eq!(output.code() != 0, is_refused, "{output}");
+        is_refused
+    };
+
+    fs::remove_file(device.path("private")).expect("the file is deleted");
+    let paths = ["home", "home/docs", "home/docs/public"];
+    assert_eq!(paths.map(is_refused), [true, true, false]);
+
+    // Both remedies of the hint work.
+    device.sync(&["--keep-deleted"]);
+    assert!(!is_refused("home/docs"));
+    device.write("public", "redacted");
+    assert!(is_refused("home/docs"));
+    fs::remove_dir_all(device.path(".larder-sync")).expect("the marker is deleted");
+    assert!(!is_refused("home/docs"));
+}
+
+#[test]
 fn a_link_shows_no_files_of_another_folder_with_its_name() {
     let env = TestEnv::new();
     let server = env.start();

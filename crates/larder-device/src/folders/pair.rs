@@ -42,6 +42,9 @@ pub(crate) struct PairRecord {
     /// The ID of the device that last synced the pair.
     #[serde(default)]
     pub device_id: String,
+    /// True if the last run had the option `--keep-deleted`.
+    #[serde(default)]
+    pub keeps_deleted: bool,
 }
 
 impl PairRecord {
@@ -141,13 +144,19 @@ impl SyncPair {
         PairRecord::read(&self.data).is_some_and(|saved| saved.device_id != device_id)
     }
 
-    /// Saves the pair's record, unless it is unchanged.
+    /// Saves the record of a pair that syncs deletions, unless it is unchanged.
     pub fn save(&self, device_id: &str) -> Result<()> {
+        self.save_run(device_id, false)
+    }
+
+    /// Like [`SyncPair::save`], for a run that may have the option `--keep-deleted`.
+    pub(super) fn save_run(&self, device_id: &str, keeps_deleted: bool) -> Result<()> {
         let local = escape_bytes(self.local.as_os_str().as_bytes());
         let record = PairRecord {
             local,
             remote: self.remote.clone(),
             device_id: device_id.to_owned(),
+            keeps_deleted,
         };
         if PairRecord::read(&self.data).is_some_and(|saved| saved == record) {
             return Ok(());

@@ -140,7 +140,7 @@ pub(super) fn run(
         }
         check_nothing_to_send(&sync.preview()?)?;
     }
-    pair.save(&login.device_id)?;
+    pair.save_run(&login.device_id, options.keep_deleted)?;
 
     if run.kind == RunKind::Watch {
         return watch::run(env, runner, &sync, &login.device_id, sink);
