@@ -3,6 +3,7 @@
 //! A chunk that is not referenced by a catalog or a lease may be deleted at any time, so a writer
 //! must hold its lease until it has committed.
 
+use crate::catalog::PurgedContent;
 use crate::leased_chunks::LeasedChunks;
 use crate::space_shortage::SpaceShortage;
 use bytes::Bytes;
@@ -205,15 +206,15 @@ pub trait ChunkStore: Send + Sync {
 
     /// Records that this project has purged content, so that it may possess chunks that none of its
     /// files has. Does nothing in a store without projects.
-    fn doubt_possession(&self) {}
+    fn doubt_possession(&self, _purged: &[PurgedContent]) {}
 
     /// Like [`ChunkStore::doubt_possession`], for history that has expired. Nobody has asked to take
     /// that content back, so the doubt waits for the next garbage collection.
     fn note_expiry(&self) {}
 
-    /// Makes those of `ids` missing for this project that only other projects still have in their
-    /// files. Call this for ids that a client has named, before leasing them. The first such call
-    /// after a purge may read the whole project.
+    /// Makes those of `ids` missing for this project that only its purged content has. Call this for
+    /// ids that a client has named, before leasing them. The first call that names a chunk of newly
+    /// purged content reads the whole project.
     ///
     /// # Errors
     /// Index errors, and errors from reading manifest pages.
@@ -278,7 +279,12 @@ impl Leases {
     /// Returns true if a lease protects `id`, or has protected it at any time since the sweep
     /// began. Rare false positives are possible.
     pub fn protects(&self, id: &ChunkId) -> bool {
-        self.inner.chunks.lock().contains(id.prefix())
+        self.protects_prefix(id.prefix())
+    }
+
+    /// Like [`Leases::protects`], for the [prefix](ChunkId::prefix) of an id.
+    pub(crate) fn protects_prefix(&self, prefix: u64) -> bool {
+        self.inner.chunks.lock().contains(prefix)
     }
 
     /// Returns a counter that increases whenever [`Leases::protects`] may have become false for a

@@ -439,7 +439,7 @@ fn downloads_with_a_cold_page_cache_are_intact() {
 }
 
 #[test]
-fn garbage_collection_ends_access_to_purged_content_by_hash() {
+fn a_purge_ends_access_to_its_content_by_hash() {
     let env = TestEnv::new();
     let server = env.start();
     let mut editor = server.client();
@@ -459,10 +459,17 @@ fn garbage_collection_ends_access_to_purged_content_by_hash() {
     assert!(read_by_hash().ends_with(content));
 
     editor.ok("DELETE", "/dav/home/secret", &[], b"");
-    env.json(&["deleted", "--purge"], 60);
-    env.json(&["admin", "gc"], 60);
+    assert!(read_by_hash().ends_with(content));
+    let trash = "/api/projects/home/trash";
+    let deleted = editor.ok("GET", trash, &[], b"").json();
+    let id = deleted["items"][0]["id"].as_str().expect("there is an id");
+    editor.ok("DELETE", &format!("{trash}/{id}"), &[], b"");
 
     let absent_frame = [0xff; 4];
     assert_eq!(read_by_hash(), absent_frame);
+    env.json(&["admin", "gc"], 60);
+    assert_eq!(read_by_hash(), absent_frame);
+    editor.ok("PUT", "/dav/home/again", &[], content);
+    assert!(read_by_hash().ends_with(content));
     server.stop();
 }

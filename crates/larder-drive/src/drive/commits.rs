@@ -5,6 +5,7 @@ use super::attribute_limit;
 use super::file_changes::{FileChanges, FileObserver};
 use super::losses::{LossObserver, Losses};
 use super::quota::QuotaScope;
+use super::save_guard::SaveGuard;
 use super::shared_time::SharedTime;
 use crate::actor::Authors;
 use crate::device_rules::{Placements, RemovedFolders, StoredRules};
@@ -15,7 +16,7 @@ use crate::{
     Quota, SnapshotPin, Subscribers, is_in_tree,
 };
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::catalog::Author;
 use larder_store::catalog::moves::Forwarding;
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
@@ -37,6 +38,7 @@ pub struct Commits {
     hosted: Arc<HostedContents>,
     authors: Arc<Authors>,
     known_time: Arc<SharedTime>,
+    save_guard: Arc<SaveGuard>,
     /// Limits each user to one large copy at a time, which bounds the impact on other users.
     copy_locks: Arc<KeyedLocks>,
     privileges: Arc<Privileges>,
@@ -87,6 +89,7 @@ impl Commits {
             hosted: commit_deps.hosted,
             authors: Arc::new(commit_deps.authors),
             known_time: commit_deps.known_time,
+            save_guard: Arc::default(),
             copy_locks: commit_deps.copy_locks,
             placements: commit_deps.placements,
             privileges: Arc::default(),
@@ -226,6 +229,15 @@ impl Commits {
             file_observer: Arc::default(),
             ..self.clone()
         }
+    }
+
+    /// Returns the folders that were removed on this device, but stay on the server because of
+    /// excluded files. Subfolders of such folders are left out.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn kept_folders(&self) -> Result<Vec<DrivePath>> {
+        self.removed_folders().outermost()
     }
 
     /// Returns true on a device, which queues its commits for the server.
@@ -435,7 +447,7 @@ impl Commits {
         drop(permit);
 
         // Notify at once: the commit is already visible.
-        self.notify_commit(actor, &committed.changes);
+        self.notify_commit(actor, &committed);
         self.report_losses(losses, &committed.changes);
         Ok(committed)
     }
@@ -493,7 +505,7 @@ impl Commits {
             )
         };
         let committed = self.hosted.with_host_records(expect, ops, commit)?;
-        self.notify_commit(actor, &committed.changes);
+        self.notify_commit(actor, &committed);
         self.report_losses(losses, &committed.changes);
         self.report_files(files, &committed.changes);
         Ok(committed)
@@ -553,14 +565,14 @@ impl Commits {
         self.chunks.note_expiry();
     }
 
-    fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
-        if changes.contains(&CatalogChange::Purged) {
-            self.chunks.doubt_possession();
+    fn notify_commit(&self, actor: &Actor, committed: &Committed) {
+        if !committed.purged_contents.is_empty() {
+            self.chunks.doubt_possession(&committed.purged_contents);
         }
         self.announce(CommitEvent {
             frontend: actor.frontend,
             mount: actor.mount,
-            changes,
+            changes: &committed.changes,
         });
     }
 
@@ -606,6 +618,10 @@ impl Commits {
             let pending = self.horizon.begin(|| self.clock.now());
             // Record the time first, so that it is durable whenever the commit is.
             self.known_time.record_commit(pending.at());
+            let times = (pending.at(), self.clock.uptime_ns());
+            let known_time = || self.known_time.by_uptime();
+            self.save_guard
+                .check(&*self.catalog, times, known_time, &mut ops)?;
             pending
         };
         self.quota.commit_within_quota(

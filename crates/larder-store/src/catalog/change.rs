@@ -1,7 +1,7 @@
 //! Entries of the change feed: the changes that a commit has made.
 
 use super::versioned_records::RecordTable;
-use larder_core::{Cursor, Error, Name, NodeId, Result, Timestamp};
+use larder_core::{Cursor, Error, ManifestRoot, Name, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The result of a commit.
@@ -16,6 +16,17 @@ pub struct Committed {
     /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the
     /// commit durable. 0 stands for the end of the log.
     pub position: u64,
+    /// What the commit has taken out of a server's history before its time.
+    pub purged_contents: Vec<PurgedContent>,
+}
+
+/// Content that was deleted permanently, but whose chunks are still stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PurgedContent {
+    /// All contents of a node and of the nodes below it, which the catalog still has.
+    Tree(NodeId),
+    /// One content of a file.
+    Version(ManifestRoot),
 }
 
 /// One entry of the change feed.

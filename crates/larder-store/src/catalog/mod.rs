@@ -23,7 +23,7 @@ mod table;
 mod versioned_records;
 
 pub use backup_names::is_backup_name;
-pub use change::{CatalogChange, CatalogFeed, Committed};
+pub use change::{CatalogChange, CatalogFeed, Committed, PurgedContent};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
 pub(crate) use entry_ops::steps_to_ops;
 pub use entry_ops::{entries_to_ops, step_to_ops};

@@ -9,7 +9,8 @@ use super::saves;
 use super::txn::Txn;
 use super::{KvCatalog, PAGE_SIZE, keys};
 use crate::catalog::{
-    Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, RecordTable, Unlink,
+    Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, PurgedContent,
+    RecordTable, Unlink,
 };
 use crate::kv::Kv;
 use larder_core::{
@@ -172,6 +173,7 @@ impl Txn<'_> {
         }
         saves::forget(self, &node)?;
         self.report_purge();
+        self.report_purged_content(PurgedContent::Tree(id));
         self.mark_for_purge(node, name)
     }
 
@@ -205,8 +207,18 @@ impl Txn<'_> {
     /// Takes a previous version of a file out of the history.
     pub(super) fn expire_version(&mut self, id: NodeId, version: u64) -> Result<()> {
         let old = self.previous_version(id, version)?;
+        if let Some(root) = old.node.manifest_root() {
+            self.report_purged_content(PurgedContent::Version(root.clone()));
+        }
         self.replace_with_tombstone(old);
         Ok(())
+    }
+
+    /// Adds to the commit's purged contents. A device has no clients to keep them from.
+    pub(super) fn report_purged_content(&mut self, content: PurgedContent) {
+        if self.hooks.is_none() {
+            self.committed.purged_contents.push(content);
+        }
     }
 
     /// Implements [`Op::ThinVersion`].

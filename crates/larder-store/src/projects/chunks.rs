@@ -2,11 +2,13 @@
 //! which chunk, and explains the order in which `put` must write those records and the chunks.
 
 use super::possession::Possession;
+use crate::catalog::PurgedContent;
 use crate::chunks::{ChunkStore, FetchCallback, Lease, MAX_POSSESS_CHUNKS, PutOutcome};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A chunk store that reports chunks possessed only by other projects as missing. `get` still
 /// returns any chunk, because readers only learn chunk ids from files they may read. That does not
@@ -169,12 +171,13 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         self.possession.add(self.project, ids)
     }
 
-    fn doubt_possession(&self) {
-        self.possession.doubts().raise(self.project);
+    fn doubt_possession(&self, purged: &[PurgedContent]) {
+        self.possession.doubt(self.project, purged);
     }
 
     fn note_expiry(&self) {
-        self.possession.doubts().note_expiry(self.project);
+        let doubts = self.possession.doubts().of(self.project);
+        doubts.has_expired.store(true, Ordering::SeqCst);
     }
 
     fn verify_possession(&self, ids: &[ChunkId]) -> Result<()> {

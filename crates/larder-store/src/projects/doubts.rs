@@ -1,99 +1,106 @@
-//! Remembers which projects may possess chunks that they no longer reference. `release` finds out.
+//! Remembers the chunks of the content that each project has purged. `release` finds out whether the
+//! project's other files still have them.
+//!
+//! A chunk is known by its prefix, and costs 16 bytes until the next garbage collection.
 
-use larder_core::{ChunkId, ProjectNumber, Result};
+use larder_core::{ChunkId, ProjectNumber};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The projects that have purged content since their last scan.
+/// The doubts of all projects.
 #[derive(Default)]
-pub(super) struct Doubts {
-    /// A project that is missing here has not been looked at since the start.
-    projects: Mutex<HashMap<ProjectNumber, Doubt>>,
-    /// The projects whose history has expired since the last garbage collection.
-    expired: Mutex<HashSet<ProjectNumber>>,
-    /// Lets one scan run at a time.
-    scan_lock: Mutex<()>,
-    /// The project that is being scanned, and the prefixes of the chunks that it has stored since.
-    stored_during_scan: Mutex<Option<(ProjectNumber, HashSet<u64>)>>,
-}
-
-/// Counts a project's purges, and those of them that a scan has covered.
-#[derive(Clone, Copy, Default)]
-struct Doubt {
-    raised: u64,
-    resolved: u64,
-}
+pub(super) struct Doubts(Mutex<HashMap<ProjectNumber, Arc<ProjectDoubts>>>);
 
 impl Doubts {
-    /// Records that `project` has purged something.
-    pub(super) fn raise(&self, project: ProjectNumber) {
-        self.projects.lock().entry(project).or_default().raised += 1;
+    pub(super) fn of(&self, project: ProjectNumber) -> Arc<ProjectDoubts> {
+        self.0.lock().entry(project).or_default().clone()
+    }
+}
+
+/// The chunks that one project may possess without referencing them.
+#[derive(Default)]
+pub(super) struct ProjectDoubts {
+    /// Held while doubts are loaded, resolved or dropped.
+    pub(super) scan_lock: Mutex<()>,
+    /// True if history has expired since the last garbage collection.
+    pub(super) has_expired: AtomicBool,
+    /// False until the purges from before the start, or the last garbage collection, are included.
+    pub(super) is_loaded: AtomicBool,
+    chunks: Mutex<HashMap<u64, Doubt>>,
+}
+
+/// What is known about a chunk of purged content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// Another file may have the chunk.
+    Open,
+    /// The running scan has not found the chunk yet.
+    Scanning,
+    /// No file has the chunk.
+    Unreferenced,
+}
+
+impl ProjectDoubts {
+    pub(super) fn get(&self, id: &ChunkId) -> Option<Doubt> {
+        self.chunks.lock().get(&id.prefix()).copied()
     }
 
-    /// Records that a part of the history of `project` has expired.
-    pub(super) fn note_expiry(&self, project: ProjectNumber) {
-        self.expired.lock().insert(project);
+    /// Returns false if none of these chunks can belong to purged content.
+    pub(super) fn may_concern(&self, ids: &[ChunkId]) -> bool {
+        let chunks = self.chunks.lock();
+        !self.is_loaded.load(Ordering::SeqCst)
+            || ids.iter().any(|id| chunks.contains_key(&id.prefix()))
     }
 
-    /// Raises a doubt about each project whose history has expired since the last call.
-    pub(super) fn raise_for_expiries(&self) {
-        let expired = std::mem::take(&mut *self.expired.lock());
-        for project in expired {
-            self.raise(project);
+    /// Records that content with this chunk has been purged.
+    pub(super) fn raise(&self, id: &ChunkId) {
+        self.chunks.lock().insert(id.prefix(), Doubt::Open);
+    }
+
+    /// Drops the doubts about chunks that the project has stored again, or has lost.
+    pub(super) fn dismiss(&self, ids: &[ChunkId]) {
+        let mut chunks = self.chunks.lock();
+        for id in ids {
+            chunks.remove(&id.prefix());
         }
     }
 
-    /// Returns true if `project` has purged something since its last scan. The first call asks
-    /// `has_purged` about the time before the start.
-    pub(super) fn is_open(
-        &self,
-        project: ProjectNumber,
-        has_purged: impl FnOnce() -> Result<bool>,
-    ) -> Result<bool> {
-        let mut projects = self.projects.lock();
-        if let Some(doubt) = projects.get(&project) {
-            return Ok(doubt.raised > doubt.resolved);
-        }
-
-        let has_purged = has_purged()?;
-        projects.entry(project).or_default().raised = u64::from(has_purged);
-        Ok(has_purged)
-    }
-
-    /// Runs `scan`, unless another thread resolves the doubts about `project` first.
-    pub(super) fn resolve(
-        &self,
-        project: ProjectNumber,
-        scan: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
-        let _guard = self.scan_lock.lock();
-        let doubt = *self.projects.lock().entry(project).or_default();
-        if doubt.raised == doubt.resolved {
-            return Ok(());
-        }
-
-        *self.stored_during_scan.lock() = Some((project, HashSet::new()));
-        let outcome = scan();
-        *self.stored_during_scan.lock() = None;
-        outcome?;
-
-        self.projects.lock().entry(project).or_default().resolved = doubt.raised;
-        Ok(())
-    }
-
-    /// Tells a running scan that `project` is about to reference these chunks.
-    pub(super) fn note_stored(&self, project: ProjectNumber, ids: &[ChunkId]) {
-        if let Some((scanned, stored)) = &mut *self.stored_during_scan.lock()
-            && *scanned == project
-        {
-            stored.extend(ids.iter().map(ChunkId::prefix));
+    /// Begins a scan for the chunks in doubt, except those whose prefix `is_leased`.
+    pub(super) fn begin_scan(&self, is_leased: impl Fn(u64) -> bool) {
+        for (prefix, doubt) in self.chunks.lock().iter_mut() {
+            *doubt = if is_leased(*prefix) {
+                Doubt::Open
+            } else {
+                Doubt::Scanning
+            };
         }
     }
 
-    /// Returns true if the project that is being scanned has stored chunk `id` during the scan.
-    pub(super) fn was_stored(&self, id: &ChunkId) -> bool {
-        let scan = self.stored_during_scan.lock();
-        scan.as_ref()
-            .is_some_and(|(_, stored)| stored.contains(&id.prefix()))
+    /// Records that the scan has found a chunk. A purge since the scan began keeps its doubt.
+    pub(super) fn found(&self, id: &ChunkId) {
+        let mut chunks = self.chunks.lock();
+        if chunks.get(&id.prefix()) == Some(&Doubt::Scanning) {
+            chunks.remove(&id.prefix());
+        }
+    }
+
+    /// Ends a scan. Unless it `is_complete`, the chunks that it has not found count as referenced.
+    pub(super) fn end_scan(&self, is_complete: bool) {
+        let mut chunks = self.chunks.lock();
+        chunks.retain(|_, doubt| is_complete || *doubt != Doubt::Scanning);
+        for doubt in chunks.values_mut() {
+            if *doubt == Doubt::Scanning {
+                *doubt = Doubt::Unreferenced;
+            }
+        }
+    }
+
+    /// Drops all doubts. The catalog still tells of the purges whose content is not collected yet.
+    pub(super) fn unload(&self) {
+        let mut chunks = self.chunks.lock();
+        self.is_loaded.store(false, Ordering::SeqCst);
+        *chunks = HashMap::new();
     }
 }

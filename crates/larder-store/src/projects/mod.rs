@@ -334,7 +334,6 @@ impl<C: ChunkStore + 'static> Projects<C> {
     pub fn forget_deleted_chunks(&self) -> Result<()> {
         self.possession.forget_deleted()?;
         if !self.is_cache {
-            self.possession.doubts().raise_for_expiries();
             for project in [ProjectNumber::HOME].into_iter().chain(self.numbers()?) {
                 self.possession.release_unreferenced(project)?;
             }

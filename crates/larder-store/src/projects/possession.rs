@@ -16,23 +16,26 @@
 //!   stored and has no keys yet, a key for `home` is added too.
 //! - `home` stores a chunk first, and then adds its key if the chunk has other keys.
 //! - The keys of a deleted chunk are removed only if no lease protects the chunk.
-//! - A project that no longer references a chunk loses its key, unless that is the last key.
+//! - A project that no longer references a chunk loses its key. If no other key remains, the chunk
+//!   gets one for `NOBODY`.
 //!
 //! The log preserves this order, so a crash at any point leaves a valid state.
 //!
 //! See `docs/decisions/0174-chunk-possession.md`.
 
-use super::doubts::Doubts;
+use super::doubts::{Doubt, Doubts};
 use crate::catalog::{PAGE_SIZE, paginate_pages};
 use crate::chunks::{ChunkStore, Leases};
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use larder_core::{ChunkId, Error, ErrorKind, ProjectNumber, Result};
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const HOME: ProjectNumber = ProjectNumber::HOME;
+/// Possesses the chunks that would otherwise have no key, and thus belong to `home`.
+const NOBODY: ProjectNumber = ProjectNumber(u32::MAX);
 /// The first byte of the keys.
 const PREFIX: &[u8] = b"z";
 
@@ -100,9 +103,14 @@ impl<C: ChunkStore> Possession<C> {
         &self.doubts
     }
 
-    /// Returns true if a writer in any project protects chunk `id`.
-    pub(super) fn is_leased(&self, id: &ChunkId) -> bool {
-        self.leases.protects(id)
+    /// Returns the leases of the writers in all projects.
+    pub(super) fn leases(&self) -> &Leases {
+        &self.leases
+    }
+
+    /// Makes `home` look for keys from now on.
+    pub(super) fn enable_keys(&self) {
+        self.has_keys.store(true, Ordering::Release);
     }
 
     /// Waits until the commit at `position` is durable, as [`ChunkStore::sync_to`] does.
@@ -139,9 +147,9 @@ impl<C: ChunkStore> Possession<C> {
         // Set the flag before checking which chunks are stored. A writer for `home` reads the flag
         // after it has stored a chunk, so either that writer learns that there are keys, or its
         // chunk is found here.
-        self.has_keys.store(true, Ordering::Release);
+        self.enable_keys();
         let _guard = self.write_lock.lock();
-        self.doubts.note_stored(project, ids);
+        self.doubts.of(project).dismiss(ids);
 
         let mut added = BTreeSet::new();
         for id in ids {
@@ -165,12 +173,6 @@ impl<C: ChunkStore> Possession<C> {
 
         let edits = added.into_iter().map(|key| (key, Some(Vec::new())));
         self.apply(edits.collect())
-    }
-
-    /// Returns true if both `project` and another project have a key for chunk `id`.
-    pub(super) fn is_shared(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
-        Ok(self.kv.keys(&key_prefix(id), None, 2)?.len() == 2
-            && self.kv.get(&key(id, project))?.is_some())
     }
 
     /// Calls `visit` with the chunks that `project` shares with others, in ascending order.
@@ -199,28 +201,35 @@ impl<C: ChunkStore> Possession<C> {
         Ok(())
     }
 
-    /// Deletes the keys of `project` for those of `ids` that it shares, and that `is_unused` accepts.
-    /// The last key of a chunk stays, because the chunk would otherwise belong to `home`.
-    pub(super) fn remove(
-        &self,
-        project: ProjectNumber,
-        ids: &[ChunkId],
-        is_unused: impl Fn(&ChunkId) -> bool,
-    ) -> Result<()> {
+    /// Takes those of `ids` away from `project` that a scan has found to be unreferenced.
+    pub(super) fn release(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
+        let doubts = self.doubts.of(project);
         let _guard = self.write_lock.lock();
-        let mut edits = Vec::new();
+
+        let mut released = Vec::new();
+        let mut edits = BTreeMap::new();
         for id in ids {
-            if is_unused(id) && self.is_shared(project, id)? {
-                edits.push((key(id, project), None));
+            if doubts.get(id) != Some(Doubt::Unreferenced) || !self.possesses(project, id)? {
+                continue;
             }
+            let own_key = key(id, project);
+            let keys = self.kv.keys(&key_prefix(id), None, 2)?;
+            if keys.iter().all(|key| *key == own_key) {
+                edits.insert(key(id, NOBODY), Some(Vec::new()));
+            }
+            edits.insert(own_key, None);
+            released.push(*id);
         }
-        self.apply(edits)
+
+        self.apply(edits.into_iter().collect())?;
+        doubts.dismiss(&released);
+        Ok(())
     }
 
     /// Records that a project of a device has received these chunks. Unlike [`Possession::add`],
     /// this gives `home` no keys, because a device has no such project.
     pub(super) fn record_received(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
-        self.has_keys.store(true, Ordering::Release);
+        self.enable_keys();
         let edits = ids.iter().map(|id| (key(id, project), Some(Vec::new())));
         self.apply(edits.collect())?;
 
@@ -320,7 +329,7 @@ impl<C: ChunkStore> Possession<C> {
 
     /// Returns true if chunk `id` is stored or quarantined. Quarantined chunks count because
     /// storing one again repairs it for all projects.
-    fn is_stored(&self, id: &ChunkId) -> Result<bool> {
+    pub(super) fn is_stored(&self, id: &ChunkId) -> Result<bool> {
         if self.chunks.missing(std::slice::from_ref(id))?.is_empty() {
             return Ok(true);
         }

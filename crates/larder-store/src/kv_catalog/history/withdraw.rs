@@ -2,7 +2,7 @@
 //! versions.
 
 use super::revive_empty::forwarding_key;
-use crate::catalog::Deleted;
+use crate::catalog::{Deleted, OldVersion, PurgedContent};
 use crate::kv_catalog::txn::Txn;
 use crate::kv_catalog::{documents, keys};
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp};
@@ -28,6 +28,8 @@ impl Txn<'_> {
             return Ok(());
         }
 
+        self.report_contents(&node)?;
+
         // A late change from a device could revive an expired file, and its versions with it.
         documents::ignore_damage(documents::forget(self, id))?;
         self.delete_permanently(&node)?;
@@ -46,6 +48,23 @@ impl Txn<'_> {
             keys::deleted(mark.parent, &mark.name, mark.at, mark.node),
             Some(keys::encode(&mark)),
         );
+        Ok(())
+    }
+
+    /// Reports the contents of a file as purged, because the catalog is about to forget them.
+    fn report_contents(&mut self, file: &Node) -> Result<()> {
+        let mut roots = Vec::from_iter(file.manifest_root().cloned());
+        for prefix in [keys::versions(file.id), keys::interims(file.id)] {
+            for key in self.keys_with_prefix(&prefix, usize::MAX)? {
+                if let Some(bytes) = self.read(&key)? {
+                    let old: OldVersion = keys::decode(&bytes)?;
+                    roots.extend(old.node.manifest_root().cloned());
+                }
+            }
+        }
+        for root in roots {
+            self.report_purged_content(PurgedContent::Version(root));
+        }
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use larder_core::{
     Timestamp, manifest,
 };
 use larder_store::catalog::{Counts, NewNode};
+use larder_store::kv::Kv;
 use larder_store::log::{GcStats, LogStore, MarkFn};
 use larder_store::{
     Catalog, Commit, Committed, Durability, KvCatalog, Lease, Op, ProjectStore, Projects,
@@ -27,7 +28,12 @@ pub struct Server {
 impl Server {
     /// Opens the projects in `store`.
     pub fn new(store: Arc<LogStore>) -> Self {
-        let home = KvCatalog::open(store.kv(), Timestamp(1), (7, 8)).expect("the catalog opens");
+        Self::with_index(store.kv(), store)
+    }
+
+    /// Like [`Server::new`], with a wrapper of the store's index.
+    pub fn with_index(kv: impl Kv + 'static, store: Arc<LogStore>) -> Self {
+        let home = KvCatalog::open(kv, Timestamp(1), (7, 8)).expect("the catalog opens");
         let leases = store.leases().clone();
         let projects =
             Projects::open(Arc::new(home), store.clone(), leases).expect("the projects open");
