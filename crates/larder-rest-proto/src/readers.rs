@@ -48,6 +48,9 @@ pub struct Readers {
     pub links: Vec<ReachingShare>,
     /// The number of further links, which were left out because the paths are very long.
     pub omitted_links: u64,
-    /// True if there is no invitation, and no link that allows reading.
+    /// The users who are no members, but can read earlier versions in the history of a project that
+    /// the item, or something in it, was moved from. Sorted by name.
+    pub earlier_readers: Vec<String>,
+    /// True if there is no invitation, no link that allows reading, and no earlier reader.
     pub members_only: bool,
 }

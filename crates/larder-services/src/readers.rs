@@ -2,7 +2,8 @@
 //! file or folder.
 //!
 //! Everything that shows an audience, warns of a change to one, or compares two of them asks
-//! [`Readers::of`], so that they all agree.
+//! [`Readers::of`], so that they all agree. [`Readers::earlier`] adds those who can read only the
+//! versions that a move has left in another project.
 
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction, ProjectHandle};
@@ -12,11 +13,14 @@ use crate::records::{
     BY_KEY, InviteRecord, MemberRecord, RecordPage, Records, ShareLink, project_range,
 };
 use crate::shares::{CopyPlaces, ShareLinks, with_folders_above};
-use larder_core::{DrivePath, NodeId, ProjectNumber, Result, existing};
-use larder_drive::{desktop_trash, is_in_tree};
+use larder_core::{DrivePath, Node, NodeId, ProjectNumber, Result, existing};
+use larder_drive::{HiddenFiles, desktop_trash, is_history_left, is_in_tree, left_histories};
 use larder_rest_proto::{Reach, ReachingShare, Share};
 use larder_store::catalog::RecordCursor;
-use std::collections::{HashMap, HashSet};
+use larder_store::catalog::moves::LeftHistory;
+use larder_store::{Commit, Durability};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// A list of links is cut short once its paths exceed this many bytes in total, and so are its lists
@@ -118,20 +122,80 @@ impl Readers {
     /// # Errors
     /// `Corrupt` for a damaged record; store errors.
     pub fn of(&self, project: ProjectNumber, nodes: &[NodeId]) -> Result<NodeReaders> {
-        let members = self
-            .records
-            .all::<MemberRecord>(BY_KEY, &project_range(project))?;
-
         let now = self.records.latest_now();
         let mut invites = self.records.invites_to(project)?;
         invites.retain(|invite| !invite.is_spent(now));
         invites.sort_by_key(|invite| invite.created_at);
 
         Ok(NodeReaders {
-            members: members.into_iter().map(|stored| stored.record).collect(),
+            members: self.members(project)?,
             invites,
             links: self.links_reaching(project, nodes)?,
         })
+    }
+
+    fn members(&self, project: ProjectNumber) -> Result<Vec<MemberRecord>> {
+        let members = self
+            .records
+            .all::<MemberRecord>(BY_KEY, &project_range(project))?;
+        Ok(members.into_iter().map(|stored| stored.record).collect())
+    }
+
+    /// Returns the users, sorted by name, who are no members of `project`, but can read versions of
+    /// `node` or of files below it in a project that those were moved from. Checks no permissions.
+    ///
+    /// # Errors
+    /// Same as [`Readers::of`].
+    pub fn earlier(&self, project: ProjectNumber, node: NodeId) -> Result<Vec<String>> {
+        let left = self.left_histories(project, node)?;
+        let sources: BTreeSet<_> = left.iter().map(|left| left.project).collect();
+
+        let mut users = BTreeSet::new();
+        for source in sources {
+            users.extend(self.members(source)?.into_iter().map(|member| member.user));
+        }
+        for member in self.members(project)? {
+            users.remove(&member.user);
+        }
+        Ok(users.into_iter().collect())
+    }
+
+    /// Returns where other projects still have earlier versions of `node`, or of files below it.
+    /// Removes the records of versions that have expired or were purged.
+    pub(crate) fn left_histories(
+        &self,
+        project: ProjectNumber,
+        node: NodeId,
+    ) -> Result<Vec<LeftHistory>> {
+        let drive = self.drives.open(project)?;
+        let catalog = drive.catalog();
+        let Some(node) = existing(catalog.node(node))? else {
+            return Ok(Vec::new());
+        };
+
+        let mut found = Vec::new();
+        let mut removal = Vec::new();
+        for left in left_histories(&drive, &node)? {
+            let is_left = match existing(self.records.project(left.project))? {
+                // A deleted project may be restored.
+                Some(source) if source.record.is_deleted() => continue,
+                Some(_) => is_history_left(&*self.drives.open(left.project)?, left.source)?,
+                None => false,
+            };
+            if is_left {
+                found.push(left);
+            } else if LeftHistory::list(catalog, Some(left.node))?.contains(&left) {
+                removal.push(left.clear_op());
+            }
+        }
+
+        if !removal.is_empty()
+            && let Err(error) =
+                catalog.commit(Commit::new(drive.now(), removal, Durability::Process))
+        {
+            tracing::debug!(%error, "failed to remove the records of expired versions");
+        }
+        Ok(found)
     }
 
     /// Returns those of `nodes` that have more readers than the folder they are in, because a link
@@ -143,6 +207,54 @@ impl Readers {
         let mut links = self.links_reaching(project, nodes)?;
         links.retain(|found| found.reach == Reach::Item && found.link.kind.allows_read());
         Ok(links.iter().filter_map(|found| found.target).collect())
+    }
+
+    /// Returns a function that tells whether a link reaches a node of a project, other than by
+    /// showing something inside it. The links are read once, so use this for a listing. Checks no
+    /// permissions.
+    ///
+    /// # Errors
+    /// Same as [`Readers::of`].
+    pub fn link_test(
+        &self,
+        project: ProjectNumber,
+    ) -> Result<impl FnMut(&Node) -> Result<bool> + Send + Sync + use<>> {
+        let drive = self.drives.open(project)?;
+        let withheld = self.shares.withheld_uploads(&drive)?;
+        let mut linked = HashSet::new();
+        let mut showing = HashSet::new();
+        for found in self.links_reaching(project, &[NodeId::ROOT])? {
+            linked.extend(found.target);
+            linked.extend(found.originals);
+            if found.link.kind.allows_read() {
+                showing.extend(found.target);
+            }
+        }
+
+        let mut is_shown_by_place = HashMap::new();
+        Ok(move |node: &Node| {
+            if linked.contains(&node.id) {
+                return Ok(true);
+            }
+            if showing.is_empty() {
+                return Ok(false);
+            }
+
+            // A file with several hard links has more than one folder.
+            let has_one_folder = node.is_folder() || (node.nlink == 1 && node.name.is_some());
+            let place = if has_one_folder { node.parent } else { node.id };
+            let is_shown = match is_shown_by_place.entry(place) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(unknown) => {
+                    let above = existing(with_folders_above(drive.catalog(), place))?;
+                    *unknown.insert(above.is_some_and(|above| !above.is_disjoint(&showing)))
+                }
+            };
+            match &withheld {
+                Some(withheld) if is_shown => Ok(!withheld.hides(node)?),
+                _ => Ok(is_shown),
+            }
+        })
     }
 
     fn links_reaching(
@@ -157,7 +269,16 @@ impl Readers {
 
         // How many of the nodes a link to each of these targets would show.
         let mut shown_counts: HashMap<NodeId, usize> = HashMap::new();
+        let withheld = self.shares.withheld_uploads(&drive)?;
         for node in &nodes {
+            if let Some(withheld) = &withheld
+                && let Some(file) = existing(catalog.node(*node))?
+                && withheld.hides(&file)?
+            {
+                // Only a link to the file itself shows it.
+                *shown_counts.entry(*node).or_default() += 1;
+                continue;
+            }
             for target in with_folders_above(catalog, *node)? {
                 *shown_counts.entry(target).or_default() += 1;
             }

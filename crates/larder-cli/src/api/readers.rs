@@ -1,7 +1,7 @@
 //! `larder share readers`: shows the server's answer to "who can read this?".
 
 use super::api_server::{ApiObject, ApiServer};
-use super::format_expiry;
+use super::{format_expiry, unsent};
 use crate::context::CliContext;
 use crate::named_path::NamedPath;
 use crate::output::{Fields, count};
@@ -13,13 +13,15 @@ use larder_system::time::to_local;
 /// Prints the members, open invitations and share links that reach a file or folder of `project`.
 ///
 /// # Errors
-/// Errors from the request.
+/// Errors from [`unsent::send_moves`] and from the request.
 pub(super) fn show(
     context: &CliContext,
     server: &ApiServer,
     project: &str,
     named: NamedPath<'_>,
 ) -> Result<()> {
+    unsent::send_moves(context, server, project, named)?;
+
     let project_path = server.project_api_path(project)?;
     let request = format!("{project_path}/readers?path={}", encoded(named.path));
     let response = server.request("GET", &request, None)?;
@@ -46,6 +48,12 @@ fn format_readers(readers: &Readers, named: NamedPath<'_>) -> String {
     let mut text = fields.to_string();
     if readers.members_only {
         text += "Only members can read this.\n";
+    }
+    if !readers.earlier_readers.is_empty() {
+        text += &format!(
+            "{} can still read earlier versions, in the history of the project that this was moved from.\n",
+            readers.earlier_readers.join(", ")
+        );
     }
     text
 }

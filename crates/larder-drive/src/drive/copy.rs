@@ -289,7 +289,7 @@ impl<'a> Copier<'a> {
         };
         job.draft.push(provenance.record_op(root));
         if source.is_folder() {
-            self.add_members(&mut job, source)?;
+            self.add_members(&mut job, source, root)?;
         }
 
         // Leave little for the final commit, during which the source project is blocked.
@@ -299,6 +299,29 @@ impl<'a> Copier<'a> {
         job.record_possession()?;
         self.check_permission()?;
         Ok(MoveCopy { job, to })
+    }
+
+    /// Returns the operations that copy nodes of the project `from` to locations below `folder`, as
+    /// part of a move. Keep the returned chunks until the operations are committed.
+    pub(crate) fn refill_for_move(
+        mut self,
+        from: ProjectNumber,
+        folder: NodeId,
+        members: Vec<(Node, Location)>,
+    ) -> Result<(Vec<Op>, Option<SharedChunks<'a>>)> {
+        self.moved_from = Some(from);
+        let default_acl = None;
+        let mut job = self.new_job(folder, default_acl);
+        job.draft.defer();
+
+        for (source, to) in members {
+            let id = self.add_member(&mut job, &source, to)?;
+            if source.is_folder() {
+                self.add_members(&mut job, &source, id)?;
+            }
+        }
+        job.record_possession()?;
+        Ok((job.draft.take_ops(), job.shared_chunks))
     }
 
     /// Adds the operations that give the root the attributes of the folder `source`.
@@ -358,7 +381,7 @@ impl<'a> Copier<'a> {
         let mut copy = self.new_job(root, acl::default_acl(&**self.tree.catalog(), to.0)?);
         self.add_node(&mut copy, source, root, to)?;
         if depth == CopyDepth::Infinity && source.is_folder() {
-            self.add_members(&mut copy, source)?;
+            self.add_members(&mut copy, source, root)?;
         }
         copy.record_possession()?;
         Ok(copy)
@@ -378,9 +401,9 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies everything below the folder `source`.
-    fn add_members(&self, copy: &mut CopyJob<'a>, source: &Node) -> Result<()> {
-        let mut folders = vec![(source.id, times_of(source), copy.draft.root())];
+    /// Copies everything below the folder `source` into the folder `top`.
+    fn add_members(&self, copy: &mut CopyJob<'a>, source: &Node, top: NodeId) -> Result<()> {
+        let mut folders = vec![(source.id, times_of(source), top)];
         // In a move, maps each hard-linked source file to its copy, which gets the other names too.
         let mut linked: HashMap<NodeId, NodeId> = HashMap::new();
         while let Some((source_folder, times, to)) = folders.pop() {
@@ -397,17 +420,7 @@ impl<'a> Copier<'a> {
                     continue;
                 }
 
-                let id = self.tree.catalog().new_id()?;
-                self.add_node(copy, &entry.node, id, (to, entry.name))?;
-                if let Some(project) = self.moved_from {
-                    let provenance = Provenance {
-                        project,
-                        node: entry.node.id,
-                        role: MoveRole::Inside,
-                    };
-                    copy.draft.push(provenance.record_op(id));
-                }
-
+                let id = self.add_member(copy, &entry.node, (to, entry.name))?;
                 if entry.node.is_folder() {
                     folders.push((entry.node.id, times_of(&entry.node), id));
                 } else if self.moved_from.is_some() && entry.node.nlink > 1 {
@@ -425,6 +438,21 @@ impl<'a> Copier<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Adds the operations that copy one node inside a folder, and returns the id of its copy.
+    fn add_member(&self, copy: &mut CopyJob<'_>, source: &Node, to: Location) -> Result<NodeId> {
+        let id = self.tree.catalog().new_id()?;
+        self.add_node(copy, source, id, to)?;
+        if let Some(project) = self.moved_from {
+            let provenance = Provenance {
+                project,
+                node: source.id,
+                role: MoveRole::Inside,
+            };
+            copy.draft.push(provenance.record_op(id));
+        }
+        Ok(id)
     }
 
     fn commit_if_full(&self, copy: &mut CopyJob<'a>) -> Result<()> {

@@ -20,6 +20,8 @@ pub(crate) struct DraftFolder<'a> {
     ops: Vec<Op>,
     /// True once a batch has been committed, which leaves `root` as a draft.
     is_hidden: bool,
+    /// True if the caller commits the operations itself.
+    is_deferred: bool,
 }
 
 impl<'a> DraftFolder<'a> {
@@ -31,7 +33,18 @@ impl<'a> DraftFolder<'a> {
             root,
             ops: Vec::new(),
             is_hidden: false,
+            is_deferred: false,
         }
+    }
+
+    /// Keeps all operations for [`DraftFolder::take_ops`], however many they are.
+    pub(crate) fn defer(&mut self) {
+        self.is_deferred = true;
+    }
+
+    /// Removes and returns the operations that are not committed yet.
+    pub(crate) fn take_ops(&mut self) -> Vec<Op> {
+        std::mem::take(&mut self.ops)
     }
 
     /// Returns the id of the folder.
@@ -53,7 +66,7 @@ impl<'a> DraftFolder<'a> {
     /// always uses a single commit, because it queues its changes for the server, which does not
     /// see its drafts.
     pub(crate) fn is_full(&self) -> bool {
-        self.ops.len() >= MAX_BATCH_OPS && !self.commits.is_device()
+        self.ops.len() >= MAX_BATCH_OPS && !self.is_deferred && !self.commits.is_device()
     }
 
     /// Commits the pending operations while keeping the folder hidden. On failure, rolls back all

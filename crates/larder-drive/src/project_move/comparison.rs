@@ -52,11 +52,7 @@ impl Comparison {
         originals: &Drive,
         original: &Node,
     ) -> Result<Self> {
-        let trees = Trees {
-            copies,
-            originals: originals.catalog(),
-            original_drive: originals,
-        };
+        let trees = Trees::new(copies, originals);
         if !top.is_folder() {
             let is_identical = trees.is_unchanged(top, original)?;
             let location = location.filter(|_| is_identical);
@@ -110,13 +106,22 @@ impl Folder {
     }
 }
 
-struct Trees<'a> {
+/// The catalogs of both projects.
+pub(super) struct Trees<'a> {
     copies: &'a dyn Catalog,
     originals: &'a dyn Catalog,
     original_drive: &'a Drive,
 }
 
-impl Trees<'_> {
+impl<'a> Trees<'a> {
+    pub(super) fn new(copies: &'a dyn Catalog, originals: &'a Drive) -> Self {
+        Self {
+            copies,
+            originals: originals.catalog(),
+            original_drive: originals,
+        }
+    }
+
     fn folder(
         &self,
         copy: &Node,
@@ -181,14 +186,18 @@ impl Trees<'_> {
     /// Returns true if `copy` was made from `original`, and has nothing that `original` lacks. For
     /// a folder, this ignores the entries.
     fn is_unchanged(&self, copy: &Node, original: &Node) -> Result<bool> {
+        Ok(self.is_alike(copy, original)?
+            && self.is_copy(copy, original)?
+            && self.copies.versions_page(copy.id, None, 1)?.is_empty())
+    }
+
+    /// Returns true if `original` has the content and the attributes of `copy`.
+    pub(super) fn is_alike(&self, copy: &Node, original: &Node) -> Result<bool> {
         let is_alike = copy.kind == original.kind
             && copy.content == original.content
             && copy.mode & PLAIN_MODE_BITS == original.mode & PLAIN_MODE_BITS
             && (copy.is_folder() || copy.mtime == original.mtime);
-        if !is_alike
-            || !self.is_copy(copy, original)?
-            || !self.copies.versions_page(copy.id, None, 1)?.is_empty()
-        {
+        if !is_alike {
             return Ok(false);
         }
         // The move has fetched such a file, so the copy may have the only stored content.

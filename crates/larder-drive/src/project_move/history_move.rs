@@ -301,10 +301,7 @@ impl<'a> Attempt<'a> {
             return Ok(true);
         }
         if self.plan.files != MovedFiles::OwnCopied {
-            let provenance = Provenance::read(self.copies(), copy.id)?;
-            return Ok(provenance.is_some_and(|provenance| {
-                (provenance.project, provenance.node) == (from.project, source.id)
-            }));
+            return are_counterparts((from, source.id), (to, copy.id));
         }
 
         // The server cannot tell that a copy is the same file. If the device is wrong, the mover's
@@ -614,6 +611,20 @@ fn keeps_long_enough((from, to): (&Drive, &Drive), history: &FileHistory) -> boo
         .iter()
         .any(|state| Some(&state.content) != file);
     !has_versions || to.retention().history_ns() >= from.retention().history_ns()
+}
+
+/// Returns true if a move has made one of these two nodes from the other.
+///
+/// # Errors
+/// Catalog errors.
+pub fn are_counterparts(one: (MoveEnd<'_>, NodeId), other: (MoveEnd<'_>, NodeId)) -> Result<bool> {
+    for ((to, copy), (from, source)) in [(other, one), (one, other)] {
+        let provenance = Provenance::read(to.drive.catalog(), copy)?;
+        if provenance.is_some_and(|own| (own.project, own.node) == (from.project, source)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns a node, unless it has been purged.

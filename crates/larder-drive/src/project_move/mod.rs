@@ -13,20 +13,23 @@
 //! original in place of a copy, and purges its source. `comparison` finds out what it may purge.
 //!
 //! Afterward, `history_move` can take files out of the source's history. `returning` is the undo of
-//! such a move.
+//! such a move, and `left_history` finds the versions that have stayed.
 //!
 //! Rights, share links, stars and rules are the business of `larder-services`. See
 //! `docs/decisions/0880-moves-between-projects.md`.
 
 mod comparison;
 mod history_move;
+mod left_history;
 mod returning;
 mod tree_size;
 
-pub use history_move::{HistoryCounts, HistoryMove, MovedFiles, RecognizedFile};
+pub use history_move::{HistoryCounts, HistoryMove, MovedFiles, RecognizedFile, are_counterparts};
+pub use left_history::{is_history_left, left_histories};
 pub use returning::adopt_returned;
 
 use crate::drive::copy::{MoveCopy, removal_op};
+use crate::drive::cross_project::SharedChunks;
 use crate::{Actor, Commits, Destination, Drive, SnapshotPin, is_in_tree, is_purged, is_within};
 use comparison::Comparison;
 use larder_core::{
@@ -36,12 +39,15 @@ use larder_core::{
 use larder_store::catalog::moves::{self, Forwarding, MoveDetails, MoveRole, Provenance};
 use larder_store::catalog::{Replace, Unlink, entries};
 use larder_store::{Expect, Op};
-use returning::MovedTree;
+use returning::{MovedTree, Refill};
 use tree_size::{TreeSize, live_bytes};
 
 /// How long a move can be undone, in nanoseconds. Every project keeps its history for this long.
 /// After that, the destination's members may rely on the files, so their history keeps them too.
 const UNDO_WINDOW_NS: i64 = DAY_NS;
+/// The maximum number of operations in a commit that refills a folder. Bounds how long the
+/// destination's other commits are blocked.
+const MAX_REFILL_OPS: usize = 10_000;
 
 /// A frontend's request to move a file or folder to another project.
 #[derive(Clone)]
@@ -99,7 +105,7 @@ pub enum MoveTarget<'a> {
 pub enum Reversal {
     /// The originals are restored.
     Undo,
-    /// The files are moved back, because some of their originals are gone.
+    /// The files whose originals are gone are moved back, and the other originals are restored.
     Return,
 }
 
@@ -139,8 +145,10 @@ pub struct PreparedMove<'a> {
     /// What the move will have done.
     pub outcome: Moved,
     to_commits: &'a Commits,
-    /// `None` for an undo.
+    /// `None` if the original is restored.
     copy: Option<MoveCopy<'a>>,
+    /// Keeps the chunks of the files with which `arrival` refills the original.
+    _refilled_chunks: Option<SharedChunks<'a>>,
     /// The commit in the destination, apart from the copy.
     arrival: Vec<Op>,
     arrival_expect: Vec<Expect>,
@@ -249,14 +257,16 @@ impl<'a> ProjectMove<'a> {
         let MoveRoute { from, to, .. } = self.route;
         let is_undo_requested = matches!(target, MoveTarget::Back);
         let tree = MovedTree::new(from.drive.catalog(), self.source.id, to)?;
-        match original {
+        match &original {
             Some(original) if !tree.lacks_originals => {
-                let comparison = self.compare_with(&original)?;
+                let comparison = self.compare_with(original)?;
                 if comparison.is_identical || is_undo_requested {
-                    return self.prepare_undo((&original, &details), comparison, &destination);
+                    return self.prepare_undo((original, &details), comparison, &destination);
                 }
             }
-            _ if !tree.has_changes => return self.prepare_return(&details, &destination, check),
+            _ if !tree.has_changes => {
+                return self.prepare_return((original.as_ref(), &details), &destination, check);
+            }
             _ if is_undo_requested => return Err(cannot_undo()),
             _ => {}
         }
@@ -265,12 +275,20 @@ impl<'a> ProjectMove<'a> {
 
     fn prepare_return<'b>(
         &'b self,
-        details: &MoveDetails,
+        (original, details): (Option<&Node>, &MoveDetails),
         destination: &Destination,
         check: &'b dyn Fn() -> Result<()>,
     ) -> Result<PreparedMove<'b>> {
         let put_back = self.put_back_op(details, &destination.to)?;
-        let mut prepared = self.prepare_copy(Some(destination), check)?;
+        let refill = match original {
+            Some(original) => self.refill_of(original)?,
+            None => None,
+        };
+        let mut prepared = match refill {
+            Some(refill) => self.prepare_refill(refill, destination)?,
+            None => self.prepare_copy(Some(destination), check)?,
+        };
+
         prepared.outcome.reversal = Some(Reversal::Return);
         let former_location = details.from.as_ref();
         prepared
@@ -278,6 +296,39 @@ impl<'a> ProjectMove<'a> {
             .extend(former_location.map(moves::clear_location_op));
         prepared.departure.extend(put_back);
         Ok(prepared)
+    }
+
+    fn prepare_refill(
+        &self,
+        refill: Refill,
+        destination: &Destination,
+    ) -> Result<PreparedMove<'_>> {
+        let MoveRoute { from, to, .. } = self.route;
+        let (mut arrival, arrival_expect, replaced) = self.make_way(destination)?;
+        self.check_room(&self.to_commits, self.bytes, replaced.as_ref())?;
+
+        let copier = to.drive.copier_from(from.drive, &self.receiver);
+        let (creation, chunks) =
+            copier.refill_for_move(from.project, refill.folder, refill.missing)?;
+        arrival.extend(self.restore_ops(refill.folder, &destination.to)?);
+        arrival.extend(refill.removal);
+        arrival.extend(creation);
+        arrival.extend(refill.times);
+
+        Ok(PreparedMove {
+            project_move: self,
+            outcome: Moved {
+                node: refill.folder,
+                reversal: None,
+                left_changes_since: None,
+            },
+            departure: self.deletion_ops(refill.folder)?,
+            to_commits: &self.to_commits,
+            copy: None,
+            _refilled_chunks: chunks,
+            arrival,
+            arrival_expect,
+        })
     }
 
     fn prepare_copy<'b>(
@@ -318,6 +369,7 @@ impl<'a> ProjectMove<'a> {
             departure: self.deletion_ops(copy.id())?,
             to_commits: &self.to_commits,
             copy: Some(copy),
+            _refilled_chunks: None,
             arrival,
             arrival_expect,
         })
@@ -329,7 +381,7 @@ impl<'a> ProjectMove<'a> {
         comparison: Comparison,
         destination: &Destination,
     ) -> Result<PreparedMove<'_>> {
-        let MoveRoute { from, to, .. } = self.route;
+        let to = self.route.to;
         let (mut arrival, arrival_expect, replaced) = self.make_way(destination)?;
         // Changed files stay behind, and go on counting against a shared quota.
         let to_commits = if comparison.is_identical {
@@ -343,27 +395,8 @@ impl<'a> ProjectMove<'a> {
             replaced.as_ref(),
         )?;
 
-        arrival.push(Op::not_a_save(original.id));
-        arrival.push(Op::Undelete {
-            node: original.id,
-            to: destination.to.clone(),
-        });
+        arrival.extend(self.restore_ops(original.id, &destination.to)?);
         arrival.extend(details.from.as_ref().map(moves::clear_location_op));
-
-        // An earlier arrival stays on record, because it may be undone next.
-        let provenance = match Provenance::read(to.drive.catalog(), original.id)? {
-            None => Provenance {
-                project: from.project,
-                node: self.source.id,
-                role: MoveRole::Returned,
-            },
-            Some(earlier) if earlier.role == MoveRole::Inside => Provenance {
-                role: MoveRole::ReturnedInside,
-                ..earlier
-            },
-            Some(earlier) => earlier,
-        };
-        arrival.push(provenance.record_op(original.id));
 
         let outcome = Moved {
             node: original.id,
@@ -375,6 +408,7 @@ impl<'a> ProjectMove<'a> {
             outcome,
             to_commits,
             copy: None,
+            _refilled_chunks: None,
             arrival,
             arrival_expect,
             departure: self.purge_ops(comparison, details, &destination.to)?,
@@ -396,9 +430,16 @@ impl<'a> ProjectMove<'a> {
             let comparison = self.compare_with(&arrived)?;
             self.purge_ops(comparison, &details, &(arrived.parent, name))?
         } else {
-            let location = arrived.name.clone().map(|name| (arrived.parent, name));
-            let copies = (to.drive.catalog(), &arrived, location);
-            if !Comparison::new(copies, from.drive, &self.source)?.is_identical {
+            let is_refilled = self.details()?.is_some_and(|(id, _)| id == arrived.id);
+            let is_complete = if is_refilled {
+                let refill = self.refill_of(&arrived)?;
+                refill.is_some_and(|refill| refill.gap_count() == 0)
+            } else {
+                let location = arrived.name.clone().map(|name| (arrived.parent, name));
+                let copies = (to.drive.catalog(), &arrived, location);
+                Comparison::new(copies, from.drive, &self.source)?.is_identical
+            };
+            if !is_complete {
                 return Ok(false);
             }
             self.deletion_ops(arrived.id)?
@@ -452,6 +493,10 @@ impl<'a> ProjectMove<'a> {
         Comparison::new(copies, to.drive, original)
     }
 
+    fn refill_of(&self, original: &Node) -> Result<Option<Refill>> {
+        Refill::new((self.route.from, &self.source), (self.route.to, original))
+    }
+
     /// Checks that the source can take the name `destination`. Returns the operations that free the
     /// name, their preconditions, and the node that they delete.
     fn make_way(&self, destination: &Destination) -> Result<(Vec<Op>, Vec<Expect>, Option<Node>)> {
@@ -503,6 +548,33 @@ impl<'a> ProjectMove<'a> {
             None => 0,
         };
         commits.check_room(bytes.saturating_sub(freed_bytes))
+    }
+
+    /// Returns the operations that bring the source's `original` back at `location`.
+    fn restore_ops(&self, original: NodeId, location: &Location) -> Result<[Op; 3]> {
+        let MoveRoute { from, to, .. } = self.route;
+        // An earlier arrival stays on record, because it may be undone next.
+        let provenance = match Provenance::read(to.drive.catalog(), original)? {
+            None => Provenance {
+                project: from.project,
+                node: self.source.id,
+                role: MoveRole::Returned,
+            },
+            Some(earlier) if earlier.role == MoveRole::Inside => Provenance {
+                role: MoveRole::ReturnedInside,
+                ..earlier
+            },
+            Some(earlier) => earlier,
+        };
+        let undelete = Op::Undelete {
+            node: original,
+            to: location.clone(),
+        };
+        Ok([
+            Op::not_a_save(original),
+            undelete,
+            provenance.record_op(original),
+        ])
     }
 
     /// Returns the operations that delete the source, and leave the address of `copy` behind.
@@ -643,8 +715,9 @@ impl PreparedMove<'_> {
             project_move,
             to_commits,
             copy,
+            _refilled_chunks: _chunks,
             arrival,
-            arrival_expect,
+            mut arrival_expect,
             departure,
             ..
         } = self;
@@ -653,7 +726,12 @@ impl PreparedMove<'_> {
         project_move.depart(departure, || {
             match copy {
                 Some(copy) => copy.publish(arrival, arrival_expect)?,
-                None => to_commits.commit_batch(receiver, arrival_expect, arrival)?,
+                None => {
+                    for ops in arrival.chunks(MAX_REFILL_OPS) {
+                        let expect = std::mem::take(&mut arrival_expect);
+                        to_commits.commit_batch(receiver, expect, ops.to_vec())?;
+                    }
+                }
             }
             reveal()
         })

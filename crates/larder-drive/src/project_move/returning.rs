@@ -1,14 +1,18 @@
 //! Takes back a move whose files have taken their history along. Their originals are gone, so a
 //! *return* moves them back like any other files, and lets the new nodes stand in for the originals.
+//!
+//! A folder that also has other people's files keeps its original, and so do those files. The return
+//! restores that folder, and *refills* it with the files that it has lost.
 
 use super::MoveEnd;
-use super::history_move::retained;
+use super::comparison::Trees;
+use super::history_move::{are_counterparts, retained};
 use crate::history::moved_versions_id;
-use larder_core::{NodeId, Result, stop};
+use larder_core::{Location, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::moves::{MoveRole, Provenance};
-use larder_store::catalog::{PAGE_SIZE, entries, versions};
-use larder_store::{Catalog, Commit, Durability};
-use std::collections::HashMap;
+use larder_store::catalog::{Attrs, PAGE_SIZE, Unlink, entries, versions};
+use larder_store::{Catalog, Commit, Durability, Op};
+use std::collections::{HashMap, HashSet};
 
 /// What has become of a tree since it moved here.
 pub(super) struct MovedTree {
@@ -43,6 +47,90 @@ impl MovedTree {
     }
 }
 
+/// What it takes to make the original of a folder equal to the folder that returns.
+pub(super) struct Refill {
+    /// The original folder.
+    pub(super) folder: NodeId,
+    /// Removes the originals whose copies have been deleted, renamed or changed.
+    pub(super) removal: Vec<Op>,
+    /// The returning nodes that have no original in their place, with that place.
+    pub(super) missing: Vec<(Node, Location)>,
+    /// Gives the folders their modification times back afterward.
+    pub(super) times: Vec<Op>,
+}
+
+impl Refill {
+    /// Compares `top` in `from` with its `original` in `to`. Returns `None` if the two themselves
+    /// differ.
+    pub(super) fn new(
+        (from, top): (MoveEnd<'_>, &Node),
+        (to, original): (MoveEnd<'_>, &Node),
+    ) -> Result<Option<Self>> {
+        let (copies, originals) = (from.drive.catalog(), to.drive.catalog());
+        let trees = Trees::new(copies, to.drive);
+        if !trees.is_alike(top, original)? {
+            return Ok(None);
+        }
+
+        let mut refill = Self {
+            folder: original.id,
+            removal: Vec::new(),
+            missing: Vec::new(),
+            times: Vec::new(),
+        };
+        let mut folders = Vec::from_iter(top.is_folder().then(|| (top.clone(), original.clone())));
+        while let Some((copy, original)) = folders.pop() {
+            let parent = original.id;
+            let gaps_before = refill.gap_count();
+
+            let mut kept = HashSet::new();
+            for entry in entries(copies, copy.id) {
+                stop::check()?;
+                let entry = entry?;
+                if let Some(other) = existing(originals.lookup(parent, &entry.name))?
+                    && are_counterparts((from, entry.node.id), (to, other.id))?
+                    && trees.is_alike(&entry.node, &other)?
+                {
+                    kept.insert(entry.name);
+                    if other.is_folder() {
+                        folders.push((entry.node, other));
+                    }
+                } else {
+                    refill.missing.push((entry.node, (parent, entry.name)));
+                }
+            }
+
+            for entry in entries(originals, parent) {
+                let entry = entry?;
+                if !kept.contains(&entry.name) {
+                    let (name, mode) = (entry.name, Unlink::Tree);
+                    let unlink = Op::Unlink { parent, name, mode };
+                    refill
+                        .removal
+                        .extend([Op::not_a_save(entry.node.id), unlink]);
+                }
+            }
+
+            if refill.gap_count() > gaps_before {
+                let attrs = Attrs {
+                    mtime: Some(copy.mtime),
+                    ..Attrs::default()
+                };
+                refill.times.push(Op::SetAttrs {
+                    node: parent,
+                    attrs,
+                });
+            }
+        }
+        Ok(Some(refill))
+    }
+
+    /// Returns 0 if both folders are equal.
+    pub(super) fn gap_count(&self) -> usize {
+        self.removal.len() + self.missing.len()
+    }
+}
+
 /// Returns the nodes at and below `top` that a return has brought `to` their first project, by their
 /// originals. Marks the files whose originals are still there, because those were not the mover's.
 ///
@@ -60,6 +148,7 @@ pub fn adopt_returned(
             && returned.project == from.project
             && let Some(moved) = Provenance::read(from.drive.catalog(), returned.node)?
             && moved.project == to.project
+            && moved.node != id
         {
             by_original.insert(moved.node, id);
             let has_stayed = retained(catalog, moved.node)?.is_some_and(|node| !node.is_folder());

@@ -22,7 +22,8 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
     let node = project.drive.resolve(&parse_path("path", &path)?)?;
 
     let readers = services.readers().of(project.number, &[node.id])?;
-    let members_only = readers.is_members_only();
+    let earlier_readers = services.readers().earlier(project.number, node.id)?;
+    let members_only = readers.is_members_only() && earlier_readers.is_empty();
     let link_count = readers.links.len();
     let links = services
         .readers()
@@ -37,6 +38,7 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
         invites: readers.invites.iter().map(invites::describe).collect(),
         omitted_links: (link_count - links.len()) as u64,
         links,
+        earlier_readers,
         members_only,
     }))
 }

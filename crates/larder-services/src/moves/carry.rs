@@ -8,7 +8,9 @@ use crate::drives::server_actor;
 use crate::records::{ShareLink, Token};
 use crate::retry;
 use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, existing, stop};
-use larder_drive::{Actor, Drive, Frontend, MoveEnd, MoveMethod, MovedPath, is_in_tree, is_within};
+use larder_drive::{
+    Actor, Drive, Frontend, MoveEnd, MoveMethod, MovedPath, are_counterparts, is_in_tree, is_within,
+};
 use larder_store::Durability;
 use larder_store::catalog::moves::{self, Provenance};
 use std::collections::HashMap;
@@ -262,10 +264,8 @@ impl Ends<'_> {
             return Ok(None);
         };
         // Another file may have taken the path by now, and must not become public.
-        let provenance = Provenance::read(self.to.catalog(), copy.id)?;
-        let is_copy = provenance.is_some_and(|provenance| {
-            (provenance.project, provenance.node) == (self.pending.from, node)
-        });
+        let (from, to) = self.pending.ends(self.from, self.to);
+        let is_copy = are_counterparts((from, node), (to, copy.id))?;
         Ok(is_copy.then_some(copy))
     }
 

@@ -10,11 +10,12 @@ use crate::records::{Original, SharedCopy};
 use larder_core::{NodeId, ProjectNumber, Result, existing};
 use larder_drive::{
     Actor, Drive, Frontend, HistoryCounts, HistoryMove, MoveEnd, MoveTarget, Moved, MovedFiles,
-    Reversal, adopt_returned,
+    Reversal, adopt_returned, is_history_left,
 };
 use larder_rest_proto::MovedHistory;
+use larder_store::catalog::moves::LeftHistory;
 use larder_store::kv_catalog::documents;
-use larder_store::{Commit, Durability};
+use larder_store::{Commit, Durability, Op};
 use std::collections::HashMap;
 
 impl Moves {
@@ -60,25 +61,31 @@ impl Moves {
 
     /// Carries out the [`HistoryPlan`] of a move whose links and stars have followed.
     pub(super) fn move_history(&self, pending: &PendingMove) -> Result<MovedHistory> {
-        let files = match pending.history {
-            // An undo purges whatever has not been changed.
-            HistoryPlan::Keep if pending.is_undo => {
-                return Ok(match pending.left_changes_since {
-                    Some(_) => MovedHistory::Partial,
-                    None => MovedHistory::Moved,
-                });
-            }
-            HistoryPlan::Keep => return Ok(MovedHistory::Kept),
-            HistoryPlan::TakeOwn => MovedFiles::Own,
-            HistoryPlan::TakeAll => MovedFiles::All,
-            HistoryPlan::Return => MovedFiles::Returned,
-        };
+        // An undo purges whatever has not been changed.
+        if pending.is_undo {
+            return Ok(match pending.left_changes_since {
+                Some(_) => MovedHistory::Partial,
+                None => MovedHistory::Moved,
+            });
+        }
 
         let drives = (
             self.drives.open(pending.from)?,
             self.drives.open(pending.to)?,
         );
         let (from, to) = pending.ends(&drives.0, &drives.1);
+        let (source, copy) = ((from, pending.source), (to, pending.arrived));
+        self.inherit_left_histories(source, copy)?;
+
+        let files = match pending.history {
+            HistoryPlan::Keep => {
+                self.record_left_history(source, copy)?;
+                return Ok(MovedHistory::Kept);
+            }
+            HistoryPlan::TakeOwn => MovedFiles::Own,
+            HistoryPlan::TakeAll => MovedFiles::All,
+            HistoryPlan::Return => MovedFiles::Returned,
+        };
         let actor = Actor {
             device: pending.device.clone(),
             ..Actor::new(Frontend::Api, 0, 0, &pending.user)
@@ -90,7 +97,41 @@ impl Moves {
             files,
         };
         let counts = history_move.run(pending.source, pending.arrived)?;
+        self.record_left_history(source, copy)?;
         Ok(describe(counts))
+    }
+
+    /// Records that the versions of `source` have stayed in its project, if any have.
+    pub(super) fn record_left_history(
+        &self,
+        (from, source): (MoveEnd<'_>, NodeId),
+        (to, node): (MoveEnd<'_>, NodeId),
+    ) -> Result<()> {
+        if !is_history_left(from.drive, source)? {
+            return Ok(());
+        }
+        let left = LeftHistory {
+            node,
+            project: from.project,
+            source,
+        };
+        store_records(to.drive, vec![left.record_op()])
+    }
+
+    /// Passes on to `node` what earlier moves of `source` have left in third projects. Call this
+    /// before the history moves, which removes the source.
+    pub(super) fn inherit_left_histories(
+        &self,
+        (from, source): (MoveEnd<'_>, NodeId),
+        (to, node): (MoveEnd<'_>, NodeId),
+    ) -> Result<()> {
+        let mut ops = Vec::new();
+        for left in self.readers.left_histories(from.project, source)? {
+            if left.project != to.project {
+                ops.push(LeftHistory { node, ..left }.record_op());
+            }
+        }
+        store_records(to.drive, ops)
     }
 
     /// Lets the history follow a node that `actor` has moved by copying and deleting it.
@@ -108,17 +149,17 @@ impl Moves {
             return Ok(());
         };
         let folder = to.drive.catalog().node(copy)?.parent;
-        if self.adds_readers((from.project, parent), (to.project, folder))? {
-            return Ok(());
+        self.inherit_left_histories((from, source), (to, copy))?;
+        if !self.adds_readers((from.project, parent), (to.project, folder))? {
+            let history_move = HistoryMove {
+                from,
+                to,
+                actor,
+                files: MovedFiles::OwnCopied,
+            };
+            history_move.run(source, copy)?;
         }
-        let history_move = HistoryMove {
-            from,
-            to,
-            actor,
-            files: MovedFiles::OwnCopied,
-        };
-        history_move.run(source, copy)?;
-        Ok(())
+        self.record_left_history((from, source), (to, copy))
     }
 
     /// Gives the files of a return the links and stars that stayed behind with their originals.
@@ -163,6 +204,14 @@ impl Moves {
         }
         Ok(())
     }
+}
+
+fn store_records(drive: &Drive, ops: Vec<Op>) -> Result<()> {
+    if !ops.is_empty() {
+        let commit = Commit::new(drive.now(), ops, Durability::Process);
+        drive.catalog().commit(commit)?;
+    }
+    Ok(())
 }
 
 /// Sums up what has happened to the history of a move's files.

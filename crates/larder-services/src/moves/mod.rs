@@ -454,6 +454,7 @@ impl Moves {
         self.carry(pending)?;
         // This step comes last, because the others find the copies through their originals.
         let history = self.move_history(pending)?;
+        self.records.signal_readers(&Ok([pending.to].into()));
         self.set_pending(pending.key(), None)?;
         Ok(history)
     }

@@ -79,7 +79,7 @@ impl Records {
     }
 
     /// Signals `projects` after a commit, or all projects if a record is unreadable.
-    pub(super) fn signal_readers(&self, projects: &Result<BTreeSet<ProjectNumber>>) {
+    pub(crate) fn signal_readers(&self, projects: &Result<BTreeSet<ProjectNumber>>) {
         let signals = self.reader_signals.lock();
         match projects {
             Ok(projects) => {

@@ -1,11 +1,12 @@
 //! The records that a move between projects leaves in both catalogs.
 //!
 //! The source keeps the moved nodes in its history, with a [`Forwarding`] address. Each node that
-//! the move creates in the destination has a [`Provenance`].
+//! the move creates in the destination has a [`Provenance`]. A [`LeftHistory`] leads from a folder
+//! to the moves into it.
 //!
 //! See `docs/decisions/0880-moves-between-projects.md`.
 
-use super::{Catalog, Location, Op, RawTable};
+use super::{Catalog, Location, Op, PAGE_SIZE, RawRecord, RawTable, paginate};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ChunkId, DrivePath, Error, NodeId, ProjectNumber, Result, Timestamp, existing};
 use serde::{Deserialize, Serialize};
@@ -184,6 +185,72 @@ impl Provenance {
             key: node.0.to_be_bytes().to_vec(),
             value: Some(postcard::to_vec(self).expect("plain records always encode")),
         }
+    }
+}
+
+/// Says that another project may still have earlier versions of a node, or of files below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeftHistory {
+    /// The file or folder that was moved here.
+    pub node: NodeId,
+    /// The project that it has left, in this move or an earlier one.
+    pub project: ProjectNumber,
+    /// The node in that project.
+    pub source: NodeId,
+}
+
+impl LeftHistory {
+    /// Sets these keys apart from those of provenances, whose table they share.
+    const PREFIX: &[u8] = b"left-history/";
+
+    /// Returns the records of `node`, or of all nodes.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn list(catalog: &dyn Catalog, node: Option<NodeId>) -> Result<Vec<Self>> {
+        let mut prefix = Self::PREFIX.to_vec();
+        prefix.extend(node.iter().flat_map(|node| node.0.to_be_bytes()));
+        let limit = if node.is_some() { 1 } else { PAGE_SIZE };
+        let records = paginate(|last: Option<&RawRecord>| {
+            let after = last.map_or(&prefix, |(key, _)| key);
+            let mut page = catalog.records_page(RawTable::Provenances, Some(after), limit)?;
+            page.retain(|(key, _)| key.starts_with(&prefix));
+            Ok(page)
+        });
+        records.map(|record| Self::parse(&record?.0)).collect()
+    }
+
+    fn parse(key: &[u8]) -> Result<Self> {
+        let invalid = || Error::corrupt("invalid record of a move's history");
+        let fields = &key[Self::PREFIX.len()..];
+        let (ids, project) = fields.split_last_chunk().ok_or_else(invalid)?;
+        let ([node, source], []) = ids.as_chunks() else {
+            return Err(invalid());
+        };
+        Ok(Self {
+            node: NodeId(u64::from_be_bytes(*node)),
+            project: ProjectNumber(u32::from_be_bytes(*project)),
+            source: NodeId(u64::from_be_bytes(*source)),
+        })
+    }
+
+    /// Returns the operation that stores this record.
+    pub fn record_op(&self) -> Op {
+        self.op(Some(Vec::new()))
+    }
+
+    /// Returns the operation that removes this record.
+    pub fn clear_op(&self) -> Op {
+        self.op(None)
+    }
+
+    fn op(&self, value: Option<Vec<u8>>) -> Op {
+        let mut key = Self::PREFIX.to_vec();
+        key.extend(self.node.0.to_be_bytes());
+        key.extend(self.source.0.to_be_bytes());
+        key.extend(self.project.0.to_be_bytes());
+        let table = RawTable::Provenances;
+        Op::SetRecord { table, key, value }
     }
 }
 

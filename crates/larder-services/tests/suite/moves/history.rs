@@ -3,7 +3,7 @@
 mod recognized;
 
 use super::{Family, WORK, actor, as_mover, name};
-use crate::support::{error_kind, set_role};
+use crate::support::{add_project, error_kind, set_role};
 use larder_core::{DAY_NS, DrivePath, ErrorKind, Location, NodeId, Result, Role, SECOND_NS};
 use larder_drive::{ChangeFilter, Destination, MoveRequest, RestorePoint, WriteTarget};
 use larder_rest_proto::MovedHistory;
@@ -102,6 +102,13 @@ impl Family {
         assert!(moved.is_undo || effects.history == moved.history);
         self.store.clock.advance(SECOND_NS);
         Ok(moved)
+    }
+
+    /// Returns the outsiders who can still read earlier versions of `path`.
+    fn earlier_readers(&self, project: &str, path: &str) -> Result<Vec<String>> {
+        let node = self.node(project, path).expect("the path exists");
+        let number = self.open(project)?.number;
+        self.services.readers().earlier(number, node)
     }
 
     /// Returns the lengths of the contents that a path has and had, oldest first.
@@ -450,6 +457,137 @@ fn an_undo_brings_back_versions_links_stars_and_what_was_replaced() -> Result<()
     Ok(())
 }
 
+/// Returns a family that has moved `trip` to `work`, with Ann's and Vic's files at two levels, and
+/// the nodes that the folders and Vic's files had in `home`.
+fn moved_mixed_trip(own_files: usize) -> Result<(Family, [(&'static str, Option<NodeId>); 4])> {
+    let family = Family::with_folder_in(HOME)?;
+    for folder in ["trip/day", "trip/own"] {
+        let (parent, name) = family.location(HOME, folder);
+        family
+            .drive(HOME)?
+            .make_folder(&actor("ann"), parent, name, 0o755)?;
+    }
+    for len in [1, 2] {
+        for path in ["trip/diary", "trip/day/diary"] {
+            family.put("ann", HOME, path, len)?;
+        }
+        for path in ["trip/map", "trip/day/map"] {
+            family.put("vic", HOME, path, len + 2)?;
+        }
+    }
+    for number in 0..own_files {
+        family.put("ann", HOME, &format!("trip/own/{number}"), 5)?;
+    }
+
+    let paths = ["trip", "trip/map", "trip/day", "trip/day/map"];
+    let originals = paths.map(|path| (path, family.node(HOME, path)));
+    let moved = family.move_path("trip", HOME, WORK)?;
+    assert_eq!(moved.history, MovedHistory::Partial);
+    Ok((family, originals))
+}
+
+#[test]
+fn an_undo_restores_the_originals_of_other_peoples_files() -> Result<()> {
+    // The larger folder takes several commits.
+    for own_files in [1, 3400] {
+        let (family, originals) = moved_mixed_trip(own_files)?;
+        let link = family.share("ann", WORK, "trip/map")?;
+        let undone = family.undo("ann", WORK)?;
+        assert_eq!(
+            (undone.is_undo, undone.history),
+            (true, MovedHistory::Moved)
+        );
+
+        for (path, original) in originals {
+            assert_eq!(family.node(HOME, path), original, "{path}");
+        }
+        let home = family.drive(HOME)?;
+        for state in home.history().versions(&DrivePath::parse("trip/map")?)? {
+            let author = home.history().version_author(&state)?;
+            assert_eq!(author.user.as_deref(), Some("vic"));
+        }
+        let shares = family.services.shares();
+        let target = shares.open(&shares.find_by_secret(&link)?)?;
+        assert_eq!(Some(target.node.id), family.node(HOME, "trip/map"));
+
+        for path in ["trip/diary", "trip/day/diary"] {
+            assert_eq!(family.lengths(HOME, path)?, [1, 2], "{path}");
+        }
+        let last = format!("trip/own/{}", own_files - 1);
+        assert_eq!(family.lengths(HOME, &last)?, [5]);
+        for project in [HOME, WORK] {
+            assert_eq!(family.deleted_count(project)?, 0, "{project}");
+        }
+        assert_eq!(family.drive(WORK)?.catalog().counts()?.allocated_bytes, 0);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_folder_returns_as_it_is_after_renames_in_the_destination() -> Result<()> {
+    let (family, [_, _, _, (path, original)]) = moved_mixed_trip(1)?;
+    let [from, to] = ["trip/map", "trip/day/route"].map(|path| family.location(WORK, path));
+    family.drive(WORK)?.rename(&actor("ben"), from, to)?;
+    family.store.clock.advance(SECOND_NS);
+
+    assert!(family.move_path("trip", WORK, HOME)?.is_undo);
+    assert_eq!(family.node(HOME, "trip/map"), None);
+    assert_eq!(family.lengths(HOME, "trip/day/route")?, [4]);
+    assert_eq!(family.node(HOME, path), original);
+    Ok(())
+}
+
+#[test]
+fn a_mixed_folder_is_in_one_project_after_a_crash_at_any_commit_of_its_undo() -> Result<()> {
+    for passes in 0.. {
+        let (family, [_, (path, original), ..]) = moved_mixed_trip(1)?;
+        let faults = &family.store.faults;
+        faults.fail(StoreCall::Commit, passes, u64::MAX, ErrorKind::Unavailable);
+        let outcome = family.undo("ann", WORK);
+        let family = family.restart()?;
+
+        let is_back = family.node(WORK, "trip").is_none();
+        let holder = if is_back { HOME } else { WORK };
+        assert_eq!(
+            family.node(HOME, path),
+            original.filter(|_| is_back),
+            "{passes}"
+        );
+        assert_eq!(family.lengths(holder, "trip/diary")?, [1, 2], "{passes}");
+        if outcome.is_ok_and(|moved| moved.history == MovedHistory::Moved) {
+            break;
+        }
+        assert!(passes < 30, "the undo never succeeds");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_readers_of_versions_that_have_stayed_are_named_until_those_expire() -> Result<()> {
+    let (family, _) = moved_mixed_trip(1)?;
+    family.put("ann", WORK, "trip/new", 1)?;
+    family.save(WORK, "map", 9)?;
+    family.put("ben", WORK, "trip/map", 10)?;
+    for path in ["/", "trip", "trip/day", "trip/map", "trip/day/map"] {
+        assert_eq!(family.earlier_readers(WORK, path)?, ["vic"], "{path}");
+    }
+    for path in ["trip/diary", "trip/own", "trip/own/0", "trip/new"] {
+        assert_eq!(family.earlier_readers(WORK, path)?, [""; 0], "{path}");
+    }
+
+    // A second move changes nothing about what `home` has.
+    add_project(&family.services, &Caller::operator("ann"), "own");
+    family.move_path("trip", WORK, "own")?;
+    let readers = family.earlier_readers("own", "trip/day/map")?;
+    assert_eq!(readers, ["ben", "vic"]);
+
+    family.pass_days(40)?;
+    // Ben has saved a file in `work`, whose history has not been purged.
+    assert_eq!(family.earlier_readers("own", "/")?, ["ben"]);
+    assert_eq!(family.earlier_readers("own", "trip/day/map")?, [""; 0]);
+    Ok(())
+}
+
 #[test]
 fn undoing_the_changes_of_the_destination_leaves_the_moved_versions_alone() -> Result<()> {
     for (source, file) in [("trip", "trip/diary"), ("trip/diary", "diary")] {
@@ -544,6 +682,8 @@ fn the_history_follows_files_that_a_device_has_copied_and_deleted() -> Result<()
     assert_eq!(family.lengths(WORK, "trip/diary")?, [1, 2]);
     assert_eq!(family.lengths(HOME, "trip/diary")?, [0; 0]);
     assert_eq!(family.lengths(HOME, "trip/map")?, [3]);
+    assert_eq!(family.earlier_readers(WORK, "trip/diary")?, [""; 0]);
+    assert_eq!(family.earlier_readers(WORK, "trip/map")?, ["vic"]);
     Ok(())
 }
 
