@@ -9,7 +9,7 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, HostedOnlyFile,
     Origin, PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage,
-    TreePage, WantedSlices, WireCopies, WireMove,
+    TreePage, WantedSlices, WireCopies, WireMove, WireMoved, WireReportedCopies,
 };
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -130,11 +130,11 @@ impl Origin for CountedOrigin {
         self.count(Call::Lookup, |origin| origin.linked(nodes))
     }
 
-    fn move_out(&self, request: &WireMove) -> Result<NodeId> {
+    fn move_out(&self, request: &WireMove) -> Result<WireMoved> {
         self.count(Call::Push, |origin| origin.move_out(request))
     }
 
-    fn report_copies(&self, copies: &WireCopies) -> Result<()> {
+    fn report_copies(&self, copies: &WireCopies) -> Result<WireReportedCopies> {
         self.count(Call::Push, |origin| origin.report_copies(copies))
     }
 

@@ -19,9 +19,9 @@ use larder_device_proto::{
     MAX_QUERY_NODES, Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject,
     RulesRecord, SendingPause, StatePage, TreePage, WantedSlices, WireChange, WireChanges,
     WireCopies, WireDepartures, WireEntry, WireHostedOnly, WireLocation, WireLock, WireLockedFiles,
-    WireMove, WireMoved, WireNodeIds, WirePage, WireProject, WireResolvedPath, WireRulesUpdate,
-    WireSpace, WireStatePage, WireStateRequest, WireTreePage, WireTreeRequest, encode_cursor,
-    escape_bytes, parse_cursor, parse_name, parse_number,
+    WireMove, WireMoved, WireNodeIds, WirePage, WireProject, WireReportedCopies, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest, WireTreePage, WireTreeRequest,
+    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -404,16 +404,14 @@ impl Origin for HttpOrigin {
         Ok(linked)
     }
 
-    fn move_out(&self, request: &WireMove) -> Result<NodeId> {
+    fn move_out(&self, request: &WireMove) -> Result<WireMoved> {
         let body = serde_json::to_vec(request).expect("plain values always serialize");
-        let moved: WireMoved = self.json(Method::POST, "/moves", body)?;
-        Ok(NodeId(parse_number(&moved.node)?))
+        self.json(Method::POST, "/moves", body)
     }
 
-    fn report_copies(&self, copies: &WireCopies) -> Result<()> {
+    fn report_copies(&self, copies: &WireCopies) -> Result<WireReportedCopies> {
         let body = serde_json::to_vec(copies).expect("plain values always serialize");
-        let _: serde::de::IgnoredAny = self.json(Method::POST, "/copies", body)?;
-        Ok(())
+        self.json(Method::POST, "/copies", body)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

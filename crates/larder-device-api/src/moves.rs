@@ -7,10 +7,11 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response, rules};
 use larder_core::{NodeId, Result, Role, stop};
 use larder_device_proto::{
-    MAX_REPORTED_COPIES, WireCopies, WireDepartures, WireMove, WireMoved, parse_number,
+    MAX_REPORTED_COPIES, WireCopies, WireDepartures, WireMove, WireMoved, WireReportedCopies,
+    parse_number,
 };
 use larder_drive::{Destination, MoveRequest};
-use larder_services::{Caller, Mover, ProjectAction, ProjectHandle};
+use larder_services::{Caller, Mover, ProjectAction, ProjectHandle, Services};
 use larder_store::Expect;
 use larder_store::catalog::Replace;
 use std::collections::{BTreeMap, HashMap};
@@ -82,8 +83,10 @@ pub(crate) async fn move_out(
             check: &|| Ok(()),
         };
         let moved = services.moves().move_entry(mover, (&from, &to), &request)?;
-        let node = moved.node.to_string();
-        Ok(WireMoved { node })
+        Ok(WireMoved {
+            node: moved.node.to_string(),
+            earlier_readers: earlier_readers(services, &to, moved.node),
+        })
     };
     let moved = service.queue.call_checked(job).await?;
     Ok(response::json(StatusCode::OK, &moved))
@@ -111,17 +114,36 @@ pub(crate) async fn follow_copies(
     }
 
     let shared = service.clone();
-    let job = move || -> Result<()> {
+    let job = move || -> Result<WireReportedCopies> {
         let services = shared.api.services();
         let access = services.access();
         let open = |project| access.open_project(&caller, project, ProjectAction::Write);
         let (from, to) = (open(&shared.project_id)?, open(&wire.project)?);
         services
             .moves()
-            .follow_copies(&caller, (&from, &to), &copies)
+            .follow_copies(&caller, (&from, &to), &copies)?;
+
+        let mut reported = WireReportedCopies::default();
+        for copy in copies.into_values() {
+            let readers = earlier_readers(services, &to, copy);
+            if !readers.is_empty() {
+                reported.earlier_readers.insert(copy.to_string(), readers);
+            }
+        }
+        Ok(reported)
     };
-    service.queue.call_checked(job).await?;
-    Ok(response::json(StatusCode::OK, &serde_json::json!({})))
+    let reported = service.queue.call_checked(job).await?;
+    Ok(response::json(StatusCode::OK, &reported))
+}
+
+/// Returns who can still read earlier versions of a moved node. An error must not make the move look
+/// failed.
+fn earlier_readers(services: &Services, to: &ProjectHandle, node: NodeId) -> Vec<String> {
+    let readers = services.readers().earlier(to.number, node);
+    readers.unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to find the earlier readers of moved files");
+        Vec::new()
+    })
 }
 
 fn decode(wire: &WireMove) -> Result<MoveRequest> {

@@ -79,6 +79,7 @@ pub use messages::{
 };
 pub use moves::{
     Departure, MAX_REPORTED_COPIES, NewPlace, WireCopies, WireDepartures, WireMove, WireMoved,
+    WireReportedCopies,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{

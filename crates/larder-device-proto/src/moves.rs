@@ -49,6 +49,9 @@ pub struct WireMove {
 pub struct WireMoved {
     /// The id of the node in the destination, as a decimal string.
     pub node: String,
+    /// The users who cannot read the node, but can still read earlier versions in the old project.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_readers: Vec<String>,
 }
 
 /// The request of [`Origin::report_copies`](crate::Origin::report_copies).
@@ -58,4 +61,12 @@ pub struct WireCopies {
     pub project: String,
     /// The node id of each copy, by the node id of its source. At most [`MAX_REPORTED_COPIES`].
     pub copies: BTreeMap<String, String>,
+}
+
+/// The response of [`Origin::report_copies`](crate::Origin::report_copies).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct WireReportedCopies {
+    /// Like [`WireMoved::earlier_readers`], by the node id of each copy that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_readers: BTreeMap<String, Vec<String>>,
 }

@@ -5,7 +5,7 @@
 
 use crate::{
     Cancel, Departure, FileChunk, HostedFile, HostedOnlyFile, NewPlace, RemoteLock, RulesRecord,
-    SendingPause, WantedSlices, WireCopies, WireMove,
+    SendingPause, WantedSlices, WireCopies, WireMove, WireMoved, WireReportedCopies,
 };
 use bytes::Bytes;
 use larder_core::{
@@ -231,7 +231,7 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `Unsupported` if the device has to copy the files instead; `Conflict` if a name has another
     /// node; the errors of a rename. After `Unavailable`, the outcome is unknown.
-    fn move_out(&self, _request: &WireMove) -> Result<NodeId> {
+    fn move_out(&self, _request: &WireMove) -> Result<WireMoved> {
         Err(Error::unsupported(
             "the server does not move files between projects",
         ))
@@ -242,8 +242,8 @@ pub trait Origin: Send + Sync {
     ///
     /// # Errors
     /// `NotFound` or `Denied` unless the user may write in both projects.
-    fn report_copies(&self, _copies: &WireCopies) -> Result<()> {
-        Ok(())
+    fn report_copies(&self, _copies: &WireCopies) -> Result<WireReportedCopies> {
+        Ok(WireReportedCopies::default())
     }
 
     /// Fetches chunks of the file `file` in a single request.

@@ -110,6 +110,8 @@ pub enum DeviceProblemCode {
     FolderNeverRan,
     /// A file was changed in two places.
     Conflict,
+    /// A folder that was deleted on this device stays on the server, because of excluded files.
+    DeletionIncomplete,
     /// The server has been unreachable for an hour.
     Unreachable,
     /// A change has not been sent for an hour.
@@ -120,6 +122,8 @@ pub enum DeviceProblemCode {
     DownloadFailed,
     /// A program is downloading a large part of the project.
     BulkDownload,
+    /// Files have just moved to a project with fewer members, but their history has stayed behind.
+    HistoryStayed,
     /// An error kept the device from checking for one of the other problems.
     CheckFailed,
 }
@@ -142,11 +146,13 @@ impl DeviceProblemCode {
             Self::FolderUnapproved => "approval needed",
             Self::FolderNeverRan => "never synced",
             Self::Conflict => "conflict",
+            Self::DeletionIncomplete => "deletion incomplete",
             Self::Unreachable => "no server",
             Self::Unsent => "uploads stuck",
             Self::NotMounted => "not mounted",
             Self::DownloadFailed => "download failed",
             Self::BulkDownload => "bulk download",
+            Self::HistoryStayed => "history stayed",
             Self::CheckFailed => "not checked",
         }
     }
@@ -209,6 +215,7 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         for mut problem in mirror_problems(session)
             .into_iter()
             .chain(move_problem(device, session))
+            .chain(left_history_problem(session))
         {
             // The mount reports the project's conflicts, and a published folder loses nothing.
             let is_conflict = matches!(
@@ -536,10 +543,25 @@ fn move_problem(device: &Device, session: &RemoteSession) -> Option<DeviceProble
     })
 }
 
+/// Returns a problem if files have just moved into the project of `session` and are still there,
+/// while people outside the project can read their earlier versions.
+fn left_history_problem(session: &RemoteSession) -> Option<DeviceProblem> {
+    let (node, readers) = session.mirror().left_history()?;
+    let path = session.drive.path_of(node).ok()?.to_string();
+    let summary = format!(
+        "{path} was moved here, but {} can still read earlier versions in the old project",
+        readers.join(", ")
+    );
+    let next_step = "The versions stay there until its history expires. To remove them sooner, ask \
+                     an owner of that project to purge them from its deleted files.";
+    Some(DeviceProblem::new(DeviceProblemCode::HistoryStayed, summary, next_step).about(&path))
+}
+
 /// Adds the problems that are read from the outbox and from the conflict records.
 fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem>) -> Result<()> {
     problems.extend(upload_problem(&session.pusher.status()?));
     problems.extend(incomplete_problem(&session.drive.incomplete_files()?));
+    problems.extend(deletion_problem(&session.drive.commits().kept_folders()?));
 
     add_conflict_problems(
         &conflicts::in_project(session, &DrivePath::default())?,
@@ -609,6 +631,28 @@ fn incomplete_problem(files: &[DrivePath]) -> Option<DeviceProblem> {
     );
     Some(DeviceProblem {
         count: Some(files.len()),
+        ..problem.about(&first.to_string())
+    })
+}
+
+/// Returns the problem of `folders` that were deleted here, but hold excluded files on the server.
+fn deletion_problem(folders: &[DrivePath]) -> Option<DeviceProblem> {
+    let first = folders.first()?;
+    let mut summary = format!(
+        "{first} was deleted here, but stays on the server with the files that this device excludes"
+    );
+    if folders.len() > 1 {
+        summary += &format!(", and so do {} more", folders.len() - 1);
+    }
+
+    let problem = DeviceProblem::new(
+        DeviceProblemCode::DeletionIncomplete,
+        summary,
+        "Other devices, and links to a folder above it, still show those files. To delete them, \
+         delete the folder in the web app. To keep them, create the folder here again.",
+    );
+    Some(DeviceProblem {
+        count: Some(folders.len()),
         ..problem.about(&first.to_string())
     })
 }

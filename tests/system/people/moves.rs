@@ -531,26 +531,102 @@ fn a_late_rename_cannot_bring_back_the_content_of_a_file_that_was_taken_back() {
         return;
     };
     let mut admin = household.server.client();
-    admin.ok("PUT", "/dav/home/letter", &[], b"dear doctor");
+    admin.ok("MKCOL", "/dav/home/docs", &[], b"");
+    let paths = ["cached", "uncached", "docs/inside"];
     let tablet = &household.tablet;
-    assert!(eventually(|| tablet.file("home/letter").exists()));
+    for path in paths {
+        admin.ok("PUT", &format!("/dav/home/{path}"), &[], path.as_bytes());
+        assert!(eventually(|| tablet.file(&format!("home/{path}")).exists()));
+    }
+    for path in ["home/cached", "home/docs/inside"] {
+        fs::read(tablet.file(path)).expect("the file is read");
+    }
     tablet.run(&["pause"]).ok();
-    tablet.mv("home/letter", "home/renamed");
+    for path in paths {
+        tablet.mv(&format!("home/{path}"), &format!("home/{path} renamed"));
+    }
 
-    let change = json!({
-        "op": "rename", "path": "letter", "to": "letter", "to_project": "private"
-    });
-    let moved = household.post("/api/projects/home/changes", &json!({ "deltas": [change] }));
-    assert_eq!(moved["results"][0]["history"], "moved");
+    for name in ["cached", "uncached", "docs"] {
+        let moved = household.move_entry(&format!("home/{name}"), &format!("private/{name}"));
+        assert_eq!(moved, Ok(()));
+    }
     tablet.run(&["resume"]).ok();
+    tablet.run(&["push", "--wait"]).ok();
 
-    // The tablet creates the file again from its hashes, which the server no longer accepts.
-    let is_rejected = || {
-        let log = tablet.env.log();
-        log.contains("neither on this device nor on the server")
+    let listed = admin.ok("GET", "/api/projects/home/entries?path=", &[], b"");
+    assert_eq!(listed.json()["items"], json!([]));
+    assert!(eventually(|| names(&tablet.file("home")).is_empty()));
+    household.shut_down();
+}
+
+#[test]
+fn the_history_of_a_device_does_not_offer_a_file_that_was_taken_back() {
+    let Some(household) = Household::start(Frontend::Rest) else {
+        return;
     };
-    assert!(eventually(is_rejected), "{}", tablet.env.log());
-    assert_eq!(household.get("home/renamed"), None);
+    let mut admin = household.server.client();
+    admin.ok("MKCOL", "/dav/home/docs", &[], b"");
+    admin.ok("PUT", "/dav/home/letter", &[], b"dear doctor");
+    admin.ok("PUT", "/dav/home/docs/own", &[], b"dear lawyer");
+    household.put("home/docs/bens", "stays restorable");
+    let tablet = &household.tablet;
+    for path in ["home/letter", "home/docs/own", "home/docs/bens"] {
+        assert!(eventually(|| fs::read(tablet.file(path)).is_ok()));
+    }
+
+    for name in ["letter", "docs"] {
+        let moved = household.move_entry(&format!("home/{name}"), &format!("private/{name}"));
+        assert_eq!(moved, Ok(()));
+    }
+    let succeeds = |command, path| tablet.run(&[command, &tablet.argument(path)]).code() == 0;
+    let taken_back = ["home/letter", "home/docs/own"];
+    for path in taken_back {
+        assert!(eventually(|| !succeeds("versions", path)), "{path}");
+        assert!(!succeeds("restore", path), "{path}");
+    }
+
+    tablet.proxy.redirect(None);
+    for path in taken_back {
+        assert!(!succeeds("versions", path), "{path}");
+        assert!(!succeeds("restore", path), "{path}");
+    }
+    assert!(succeeds("versions", "home/docs/bens"));
+    tablet.proxy.redirect(Some(household.server.address()));
+    household.shut_down();
+}
+
+#[test]
+fn readers_are_not_listed_while_a_pause_delays_a_take_back() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    let laptop = &household.laptop;
+    let write = |path, content| fs::write(laptop.file(path), content).expect("the file is written");
+    fs::create_dir(laptop.file("home/docs")).expect("the folder is created");
+    write("home/docs/letter", "dear");
+    write("home/docs/draft", "one");
+    laptop.run(&["push", "--wait"]).ok();
+
+    // The copy arrives, but the deletion of the original waits for the paused file.
+    let draft = laptop.argument("home/docs/draft");
+    laptop.run(&["pause", &draft]).ok();
+    write("home/docs/draft", "two");
+    write("home/docs/letter", "dear doctor");
+    laptop.mv("home/docs/letter", "private/letter");
+    let readers = || laptop.run(&["share", "readers", &laptop.argument("private/letter")]);
+    let refused = readers();
+    assert!(
+        refused.code() != 0 && refused.stderr.contains("readers of home can still read"),
+        "{refused}"
+    );
+    assert!(household.get("home/docs/letter").is_some());
+
+    laptop.run(&["resume", &draft]).ok();
+    laptop.run(&["push", "--wait"]).ok();
+    let answer = readers().ok();
+    assert!(answer.stdout.contains("Only members"), "{answer}");
+    assert_eq!(household.get("home/docs/letter"), None);
+    assert!(household.deleted_in("home", "docs").is_empty());
     household.shut_down();
 }
 
@@ -604,6 +680,77 @@ fn a_file_that_an_offline_device_has_copied_takes_its_versions_along() {
     assert_eq!(first.text(), "dear");
     let current = fs::read_to_string(laptop.file("private/letter"));
     assert_eq!(current.expect("the file is read"), "dear doctor,");
+    household.shut_down();
+}
+
+#[test]
+fn a_mount_says_who_can_still_read_the_versions_that_have_stayed() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    let laptop = &household.laptop;
+    let status = || laptop.run(&["status", &laptop.argument("private")]).stdout;
+    household.put("home/plan", "north");
+    household.put("home/map", "west");
+
+    laptop.mv("home/plan", "private/plan");
+    let notice = "plan was moved here, but ben can still read earlier versions";
+    assert!(status().contains(notice), "{}", status());
+    for path in ["private/plan", "private"] {
+        let readers = laptop
+            .run(&["share", "readers", &laptop.argument(path)])
+            .stdout;
+        assert!(readers.contains("ben can still read"), "{readers}");
+        assert!(!readers.contains("Only members"), "{readers}");
+    }
+    laptop.mv("private/plan", "home/plan");
+    assert!(!status().contains("can still read"), "{}", status());
+
+    // A paused device copies the file, which it has to have.
+    household.assert_files(&[("home/map", Some("west"))]);
+    laptop.run(&["pause"]).ok();
+    fs::write(laptop.file("home/map"), "east").expect("the file is written");
+    laptop.mv("home/map", "private/map");
+    laptop.run(&["resume"]).ok();
+    assert!(eventually(
+        || status().contains("map was moved here, but ben")
+    ));
+    household.shut_down();
+}
+
+#[test]
+fn a_late_edit_arrives_after_the_move_of_a_mixed_folder_was_undone() {
+    let Some(household) = Household::start(Frontend::Rest) else {
+        return;
+    };
+    let tablet = &household.tablet;
+    household.make_folder("home/trip");
+    household.put("home/trip/plan", "north");
+    let mut admin = household.server.client();
+    admin.ok("PUT", "/dav/home/trip/diary", &[], b"dear");
+    let read = |path| fs::read_to_string(tablet.file(path)).ok();
+    assert!(eventually(
+        || read("home/trip/diary").is_some() && read("home/trip/plan").is_some()
+    ));
+
+    tablet.run(&["pause"]).ok();
+    fs::write(tablet.file("home/trip/plan"), "south").expect("the file is written");
+    assert_eq!(household.move_entry("home/trip", "private/trip"), Ok(()));
+    assert_eq!(household.move_entry("private/trip", "home/trip"), Ok(()));
+    tablet.run(&["resume"]).ok();
+    tablet.run(&["push", "--wait"]).ok();
+
+    let files = [
+        ("home/trip/plan", Some("south")),
+        ("home/trip/diary", Some("dear")),
+    ];
+    household.assert_files(&files);
+    assert!(eventually(
+        || names(&tablet.file("home/trip")) == ["diary", "plan"]
+    ));
+    let conflicts = tablet.run(&["conflicts", &tablet.argument("home")]).stdout;
+    assert!(conflicts.contains("No conflicts"), "{conflicts}");
+    assert_eq!(household.deleted_in("home", ""), [] as [Value; 0]);
     household.shut_down();
 }
 

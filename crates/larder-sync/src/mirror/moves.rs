@@ -10,8 +10,10 @@
 use super::catalog::{CopyTarget, HeldDeletions, Mirror, Siblings, Standstill};
 use crate::outbox::keys;
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{ErrorKind, Location, Name, NodeId, OutboxStep, ProjectNumber, Result, existing};
-use larder_device_proto::{MAX_REPORTED_COPIES, WireCopies, WireLocation, WireMove};
+use larder_core::{
+    ErrorKind, Location, MINUTE_NS, Name, NodeId, OutboxStep, ProjectNumber, Result, existing,
+};
+use larder_device_proto::{MAX_REPORTED_COPIES, WireCopies, WireLocation, WireMove, parse_number};
 use larder_drive::MoveRequest;
 use larder_store::catalog::{Outbox, RawTable, paginate};
 use larder_store::{Durability, Op};
@@ -25,6 +27,8 @@ use std::sync::{Arc, Weak};
 const MAX_COPIED_SOURCES: usize = 65_536;
 /// The number of records that are read at once.
 const RECORDS_PER_PAGE: usize = 1024;
+/// For how long a device reports that a move has left its history behind, in nanoseconds.
+const LEFT_HISTORY_NOTICE_NS: i64 = 10 * MINUTE_NS;
 
 impl Siblings {
     /// Adds the mirror of `project`.
@@ -133,6 +137,7 @@ impl Mirror {
                 None => WireLocation::new(target),
             },
         });
+        let moved = moved.and_then(|moved| to.note_arrival(&moved.node, moved.earlier_readers));
         if moved.as_ref().is_err_and(|error| error.is_transient()) {
             return moved;
         }
@@ -146,6 +151,23 @@ impl Mirror {
             tracing::debug!(%error, "the change feed will report the move");
         }
         moved
+    }
+
+    /// Remembers who can still read earlier versions of a node that has moved here. Returns the node.
+    fn note_arrival(&self, node: &str, earlier_readers: Vec<String>) -> Result<NodeId> {
+        let node = NodeId(parse_number(node)?);
+        if !earlier_readers.is_empty() {
+            *self.moves.left_history.lock() = Some((node, (self.now)(), earlier_readers));
+        }
+        Ok(node)
+    }
+
+    /// Returns the node that this device has just moved here without all of its history, and the
+    /// users outside the project who can still read that history.
+    pub fn left_history(&self) -> Option<(NodeId, Vec<String>)> {
+        let (node, moved_at, readers) = self.moves.left_history.lock().clone()?;
+        let age_ns = (self.now)().0.saturating_sub(moved_at.0);
+        (age_ns.abs() < LEFT_HISTORY_NOTICE_NS).then_some((node, readers))
     }
 
     /// Fetches a name, its folder, and the node that has had the name.
@@ -424,6 +446,13 @@ impl Mirror {
         Ok(found)
     }
 
+    /// Returns the copies in `project` whose originals the server may still have in this project.
+    pub fn unreported_copies(&self, project: ProjectNumber) -> Result<Vec<NodeId>> {
+        let mut copies = self.node_records::<UnreportedCopy>(keys::UNREPORTED_COPY_PREFIX)?;
+        copies.retain(|(_, copy)| copy.project == project);
+        Ok(copies.into_iter().map(|(_, copy)| copy.node).collect())
+    }
+
     /// Tells the server about the copies that have arrived there.
     ///
     /// # Errors
@@ -437,13 +466,16 @@ impl Mirror {
         let uploading: BTreeSet<_> = self.held_deletions()?.into_values().collect();
         let mut by_project = BTreeMap::<_, Vec<_>>::new();
         for (source, copy) in copies {
-            if !uploading.contains(&copy.project) {
-                let pairs = by_project.entry(copy.project_id).or_default();
+            // The history follows only if the source is deleted, which may wait for a paused file.
+            if !uploading.contains(&copy.project) && !self.is_queued(source)? {
+                let pairs = by_project
+                    .entry((copy.project, copy.project_id))
+                    .or_default();
                 pairs.push((source, copy.node));
             }
         }
 
-        for (project, pairs) in by_project {
+        for ((number, project), pairs) in by_project {
             for batch in pairs.chunks(MAX_REPORTED_COPIES) {
                 let copies = batch
                     .iter()
@@ -456,7 +488,13 @@ impl Mirror {
                     Err(error) if error.is_transient() => return Err(error),
                     // For example, the user has lost access to the destination.
                     Err(error) => tracing::warn!(%error, "pins and stars have not followed a move"),
-                    Ok(()) => {}
+                    Ok(reported) => {
+                        if let Some(to) = self.sibling(number)
+                            && let Some((copy, readers)) = reported.earlier_readers.last_key_value()
+                        {
+                            to.note_arrival(copy, readers.clone())?;
+                        }
+                    }
                 }
                 let finished = batch.iter().map(|(source, _)| copy_op(*source, None));
                 self.store_records(finished.collect())?;
