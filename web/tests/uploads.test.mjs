@@ -6,7 +6,7 @@ import { mkdir, readFile, readdir, stat, utimes, writeFile } from "node:fs/promi
 import { dirname, join, relative } from "node:path";
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults, expectUploadPanel, recordUploadPanel } from "./assertions.mjs";
-import { dropOn, logIn, routeFirst } from "./browser.mjs";
+import { dropOn, holdRequests, logIn, routeFirst } from "./browser.mjs";
 import { test as base } from "./fixtures.mjs";
 import { requirePrograms } from "./prerequisites.mjs";
 import { isScaledUp } from "./server.mjs";
@@ -51,7 +51,21 @@ async function write(folder, path, content) {
 }
 
 /** Returns how many small files an upload request carries. */
-const filesOf = (request) => (request.url().endsWith("/changes") ? request.postDataJSON().deltas.length : 1);
+function filesOf(request) {
+  if (!request.url().endsWith("/changes")) return 1;
+  return request.postDataJSON().deltas.filter(({ op }) => op === "add").length;
+}
+
+/** Answers the first lookup of `path` as if the file did not exist yet. */
+function hideOnce(page, path) {
+  let wasAsked = false;
+  return page.route("**/entries/lookup", async (route) => {
+    if (wasAsked || !route.request().postDataJSON().paths.includes(path)) return route.continue();
+    wasAsked = true;
+    const { items } = await (await route.fetch()).json();
+    await route.fulfill({ json: { items: items.map((item) => (item?.path === path ? null : item)) } });
+  });
+}
 
 /** Returns how many small files a page has uploaded. */
 function filesSent(page) {
@@ -140,8 +154,7 @@ test("a name that another client takes during the upload triggers a prompt", asy
   await server.put("race.txt", "theirs");
   await write(folder, "race.txt", "mine");
   const page = await openFolder("/", { hasWorker: false });
-  // The response from before the other file existed.
-  await routeFirst(page, "**/entries/lookup", (route) => route.fulfill({ json: { items: [null] } }));
+  await hideOnce(page, "race.txt");
   await drop(folder, page, "race.txt");
   const question = page.getByRole("dialog", { name: "1 file already exists" });
   await question.getByRole("button", { name: "Skip all" }).click();
@@ -160,14 +173,7 @@ test("tiny files share requests, and a rejected one does not block the others", 
   await server.send("MKCOL", "/dav/home/Tiny");
   await server.put("Tiny/tiny 50.txt", "theirs");
   const page = await openFolder("/p/home/Tiny", { hasWorker: false });
-  // The first response about each file is from before the other file existed.
-  const asked = new Set();
-  await page.route("**/entries/lookup", (route) => {
-    const some = route.request().postDataJSON().paths;
-    if (some.some((path) => asked.has(path))) return route.continue();
-    some.forEach((path) => asked.add(path));
-    return route.fulfill({ json: { items: some.map(() => null) } });
-  });
+  await hideOnce(page, "Tiny/tiny 50.txt");
   await page.getByRole("button", { name: "Add", exact: true }).click();
   const choose = page.getByRole("menuitem", { name: "Add files" });
   const [chooser] = await Promise.all([page.waitForEvent("filechooser"), choose.click()]);
@@ -179,6 +185,70 @@ test("tiny files share requests, and a rejected one does not block the others", 
   await expectUploadPanel(page, { title: "Added 100 files" });
   await expectUploaded("Tiny");
   expect(page.sent.length).toBeLessThan(25);
+});
+
+/** Drops a folder with files of all sizes, and holds them back once their folders exist. */
+async function dropAndHold(folder, page, server) {
+  await write(folder, "Trip/Day/film.mp4", randomBytes(largeBytes));
+  await write(folder, "Trip/Day/photo.jpg", randomBytes(100_000));
+  for (const name of ["a", "b"]) await write(folder, `Trip/Day/${name}.txt`, name);
+  const release = await holdRequests(page, /\/api\/tus/);
+  const released = Promise.withResolvers();
+  await page.route("**/changes", async (route) => {
+    if (filesOf(route.request()) > 0) await released.promise;
+    await route.fallback();
+  });
+  const isSending = page.waitForRequest(/\/api\/tus/);
+  await drop(folder, page, "Trip");
+  await isSending;
+  expect(await namesIn(server, "home", "Trip/Day")).toEqual([]);
+  return () => (release(), released.resolve());
+}
+
+async function namesIn(server, project, path = "") {
+  const { items } = await server.json(`/api/projects/${project}/entries?path=${path}`);
+  return items.map(({ name }) => name);
+}
+
+test("uploads follow a folder that is renamed", async ({ server, folder, openFolder }) => {
+  const page = await openFolder("/", { hasWorker: false, hasEvents: false });
+  const release = await dropAndHold(folder, page, server);
+  await server.change([{ op: "rename", path: "Trip", to: "Italy" }]);
+  release();
+  await expectUploadPanel(page, { title: "Added 4 files" });
+  expect(await namesIn(server, "home")).toEqual(["Italy"]);
+  expect(await namesIn(server, "home", "Italy/Day")).toHaveLength(4);
+});
+
+test("uploads never recreate a folder that has left the project @gate", async ({
+  server,
+  anna,
+  folder,
+  openFolder,
+}) => {
+  const page = await openFolder("/", { hasWorker: false, hasEvents: false });
+  async function expectRejected() {
+    await expect(panel(page).getByText("The folder was moved or deleted.")).toHaveCount(3);
+    await expect(panel(page).getByText("1 more")).toBeVisible();
+    expect(await namesIn(server, "home")).toEqual([]);
+  }
+  const release = await dropAndHold(folder, page, server);
+  await server.change([{ op: "rename", path: "Trip", to: "Trip", to_project: "private" }], anna);
+  release();
+  await expectRejected();
+  await panel(page).getByRole("button", { name: "Try again" }).click();
+  await expectRejected();
+
+  await page.reload();
+  await recordUploadPanel(page);
+  await panel(page).getByRole("button", { name: "Continue" }).click();
+  await expectRejected();
+
+  const body = { deltas: [{ op: "undo_move", path: "Trip" }] };
+  await server.send("POST", "/api/projects/private/changes", { by: anna, body });
+  await panel(page).getByRole("button", { name: "Try again" }).click();
+  await expectUploadPanel(page, { title: "Added 4 files" });
+  expect(await namesIn(server, "home", "Trip/Day")).toHaveLength(4);
 });
 
 test("uploads survive a reload, an expired session and a lost connection", async ({

@@ -3418,6 +3418,11 @@ export interface components {
             on_conflict?: "fail" | "replace" | "keep_both" | null;
             /** @enum {string} */
             op: "add" | "update" | "delete" | "rename" | "mkdir" | "copy" | "undo_move";
+            /**
+             * @description Only for `add` and `mkdir`: the ID of the folder, in which case `path` is only a name. The
+             *     change is rejected if the folder was deleted or has left the project.
+             */
+            parent_id?: string | null;
             /** @description Whether to create any missing parent folders of the new path. */
             parents?: boolean | null;
             /** @description The path in the project. */
@@ -3981,6 +3986,11 @@ export interface components {
             csrf_token?: string | null;
             /** @description The name that other people see. It is the user name unless another one was chosen. */
             display_name: string;
+            /**
+             * @description The secret with which a browser encrypts the user's unsaved text. It is the same in all
+             *     sessions of the user. Null outside a session.
+             */
+            draft_key?: string | null;
             /** @description True while the user still has the password that the server generated. */
             has_initial_password: boolean;
             /** @description True if the server rejects most requests until the user has set up a second factor. */
@@ -4879,6 +4889,11 @@ export interface components {
         };
         /** @description Who can read a file or folder, or a part of it. */
         Readers: {
+            /**
+             * @description The users who are no members, but can read earlier versions in the history of a project that
+             *     the item, or something in it, was moved from. Sorted by name.
+             */
+            earlier_readers: string[];
             /** @description The invitations to the project that are neither expired nor used up, oldest first. */
             invites: components["schemas"]["Invite"][];
             /**
@@ -4888,7 +4903,7 @@ export interface components {
             links: components["schemas"]["ReachingShare"][];
             /** @description The members of the project, sorted by name. */
             members: components["schemas"]["Member"][];
-            /** @description True if there is no invitation, and no link that allows reading. */
+            /** @description True if there is no invitation, no link that allows reading, and no earlier reader. */
             members_only: boolean;
             /**
              * Format: u-int64

@@ -15,6 +15,8 @@ export interface Target {
   name: string;
   /** True if an upload whose name is taken gets a numbered name, without a prompt. */
   keepsBoth?: boolean;
+  /** True if an upload creates this folder when it is missing. */
+  createsFolder?: boolean;
 }
 
 export interface Change {

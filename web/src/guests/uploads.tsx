@@ -108,9 +108,12 @@ export function GuestUploads(props: { link: GuestLink }) {
 function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
   const running = new Map<string, Promise<void>>();
   return uploadQueue({
-    lookup: async (_, paths) => paths.map(() => null),
+    trackFolders: (_, known) => ({
+      known,
+      lookup: async (paths) => paths.map(() => null),
+      create: async () => {},
+    }),
     uploadBundle: async () => [],
-    createFolders: async () => {},
     retry: createRetry(checkConnection),
     store: createBatchStore(() => `link ${token()}`),
     async upload(upload, signal, onProgress) {

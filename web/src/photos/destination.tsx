@@ -21,8 +21,9 @@ export function createDestination() {
   function target(): Target | undefined {
     const project = chosen()?.project ?? privateProject()?.id;
     const path = chosen()?.path ?? DEFAULT_FOLDER;
+    if (!project) return undefined;
     // Cameras reuse names such as IMG_0001.JPG, so an equal name does not mean a new version.
-    return project ? { project, path, name: formatFolder(project, path), keepsBoth: true } : undefined;
+    return { project, path, name: formatFolder(project, path), keepsBoth: true, createsFolder: !chosen() };
   }
 
   // Dropped and pasted files go to the same folder.

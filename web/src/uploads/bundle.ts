@@ -2,6 +2,7 @@
 
 import { api } from "../api/client";
 import type { Schemas } from "../api/types";
+import { nameOf } from "../files/paths";
 import type { Upload } from "./tus";
 
 /** Base64 adds a third to the size. For larger files, that costs more than the saved request. */
@@ -30,7 +31,8 @@ export async function uploadBundle(uploads: Upload[], signal: AbortSignal): Prom
   return results.map((result) => !result.problem);
 }
 
-async function toChange({ path, file }: Upload): Promise<Schemas["FileChange"]> {
+async function toChange({ path, parentId, file }: Upload): Promise<Schemas["FileChange"]> {
   const content = btoa(String.fromCharCode(...new Uint8Array(await file.arrayBuffer())));
-  return { op: "add", path, content, parents: true, modified_at: new Date(file.lastModified).toISOString() };
+  const modified = new Date(file.lastModified).toISOString();
+  return { op: "add", parent_id: parentId, path: nameOf(path), content, modified_at: modified };
 }

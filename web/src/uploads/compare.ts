@@ -4,14 +4,12 @@ import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
 import type { Entry } from "../api/types";
 import { joinPath, nameOf, parentOf, stemLength } from "../files/paths";
+import type { Folders } from "./folders";
 
 /** Hashing one slice takes about 5 ms, which keeps the page responsive. */
 const HASH_SLICE_BYTES = 512 * 1024;
 /** How many names to try when keeping both files: “plan (2).txt”, “plan (3).txt” and so on. */
 const MAX_NUMBERED_NAMES = 20;
-
-/** Returns the entry at each of up to 1,000 paths, or `null` where there is none. */
-export type Lookup = (project: string, paths: string[]) => Promise<(Entry | null)[]>;
 
 /**
  * Returns true if a file matches the server's entry. Modification times decide only if the server does not know its
@@ -36,8 +34,7 @@ async function hashFile(file: File): Promise<string> {
  * stored the file under a numbered path.
  */
 export async function findFreePath(
-  lookup: Lookup,
-  project: string,
+  lookup: Folders["lookup"],
   path: string,
   file: File,
 ): Promise<string | undefined> {
@@ -46,8 +43,9 @@ export async function findFreePath(
   const paths = Array.from({ length: MAX_NUMBERED_NAMES }, (_, index) =>
     joinPath(parentOf(path), `${stem} (${index + 2})${extension}`),
   );
-  const entries = await lookup(project, paths);
+  const entries = await lookup(paths);
   for (const [index, entry] of entries.entries()) {
+    if (entry instanceof Error) throw entry;
     if (!entry) return paths[index];
     if (await isIdentical(file, entry)) return undefined;
   }

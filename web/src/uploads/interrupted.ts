@@ -1,6 +1,7 @@
 // Saves unfinished batches in IndexedDB, so that they can be resumed after a reload.
 
 import type { Target } from "../files/apply-changes";
+import type { KnownFolders } from "./folders";
 
 export interface InterruptedBatch {
   id: string;
@@ -11,6 +12,8 @@ export interface InterruptedBatch {
   count: number;
   /** Empty if the browser cannot reopen files. */
   handles: FileSystemHandle[];
+  /** Absent in the batches of version 0.1.0. */
+  folders?: KnownFolders;
 }
 
 interface StoredBatch extends InterruptedBatch {

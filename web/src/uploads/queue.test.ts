@@ -3,6 +3,7 @@ import { bytesToHex } from "@noble/hashes/utils.js";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { Problem } from "../api/client";
 import type { Entry } from "../api/types";
+import type { Found, KnownFolders } from "./folders";
 import type { InterruptedBatch } from "./interrupted";
 import { createUploadQueue, type UploadQueueDeps } from "./queue";
 import { createRetry } from "./retry";
@@ -75,15 +76,17 @@ function setUp({ onServer = {} as Record<string, Entry>, interrupted = [] as Int
     }).finally(() => open.delete(name));
   }
 
+  const lookup = vi.fn(async (paths: string[]) => paths.map((path): Found => onServer[path] ?? null));
+  const createFolders = vi.fn(async () => {});
   const deps = {
-    lookup: vi.fn(async (_: string, paths: string[]) => paths.map((path) => onServer[path] ?? null)),
+    lookup,
+    createFolders,
+    trackFolders: vi.fn((_: unknown, known: KnownFolders) => ({ known, lookup, create: createFolders })),
     upload: vi.fn<UploadQueueDeps["upload"]>(async (upload, signal, onProgress) => {
       await start([upload], signal, onProgress);
     }),
     uploadBundle: start,
-    createFolders: vi.fn(async () => {}),
     retry: createRetry(ensureSession),
-    folderGone: () => problem(404),
     store: {
       save: async (batch: InterruptedBatch) => saved.set(batch.id, batch),
       remove: async (id: string) => saved.delete(id),
@@ -184,32 +187,21 @@ describe("scheduling", () => {
     await queue.add({ files: [], entries: [], handles }, { ...TARGET, path: "photos" });
     await advance();
     expect(inFlight()).toEqual(["photos/trip/a"]);
-    expect(deps.createFolders).toHaveBeenCalledExactlyOnceWith("home", ["photos/trip/empty"]);
+    expect(deps.createFolders).toHaveBeenCalledExactlyOnceWith(["photos/trip/empty"]);
   });
 
-  test("files follow a folder that is renamed, and stop if it is gone", async () => {
-    const { queue, add, inFlight } = setUp();
-    await add(files("a b c d e f"), { ...TARGET, path: "DCIM" });
-    queue.followFolder(["home"], "DC", "wrong");
-    queue.followFolder(["home"], "DCIM", "Italy");
-    await advance();
-    expect(inFlight().map((path) => path.split("/")[0])).toEqual(Array(5).fill("Italy"));
+  test("the queued files of a folder that is gone are rejected without being sent", async () => {
+    const { queue, deps, add, fail, inFlight } = setUp();
+    const gone = problem(404, "not-found");
+    await add(files("a b c", LARGE));
+    deps.lookup.mockResolvedValueOnce([gone]);
+    await fail("a", problem(404, "not-found"));
+    expect(deps.upload).toHaveBeenCalledOnce();
+    expect(queue.rejected().map(({ error }) => error === gone)).toEqual([true, true, true]);
 
-    queue.followFolder(["home"], "Italy");
+    await queue.retryRejected();
     await advance();
-    expect(inFlight()).toEqual([]);
-    expect(queue.rejected()).toHaveLength(6);
-  });
-
-  test("files that are not queued yet do not recreate a folder that has moved", async () => {
-    const { queue, deps, add, inFlight } = setUp();
-    deps.lookup.mockImplementationOnce(async (_, paths) => {
-      queue.followFolder(["home"], "DCIM", "Italy");
-      return paths.map(() => null);
-    });
-    await add(files("a b c"), { ...TARGET, path: "DCIM/2026" });
-    expect(inFlight()).toEqual([]);
-    expect(queue.rejected()).toHaveLength(3);
+    expect(inFlight()).toEqual(["a"]);
   });
 
   test("progress counts bytes and files, and is cleared two seconds after the last file", async () => {

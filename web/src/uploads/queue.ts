@@ -7,7 +7,8 @@ import type { Entry } from "../api/types";
 import type { Target } from "../files/apply-changes";
 import { joinPath, nameOf, parentOf } from "../files/paths";
 import { MAX_BUNDLE_FILES, canBundle } from "./bundle";
-import { findFreePath, isIdentical, type Lookup } from "./compare";
+import { findFreePath, isIdentical } from "./compare";
+import type { Folders, KnownFolders } from "./folders";
 import type { BatchStore, InterruptedBatch } from "./interrupted";
 import type { Retry } from "./retry";
 import { createSpeedEstimator } from "./speed";
@@ -26,15 +27,12 @@ const NO_TOTALS = { files: 0, done: 0, added: 0, identical: 0, bytes: 0, doneByt
 
 /** The functions that send requests make a single attempt. The queue wraps them in `retry`. */
 export interface UploadQueueDeps {
-  lookup: Lookup;
+  trackFolders: (target: Target, known: KnownFolders) => Folders;
   upload: (upload: Upload, signal: AbortSignal, onProgress: (bytes: number) => void) => Promise<void>;
   /** Returns whether each file was added. */
   uploadBundle: (uploads: Upload[], signal: AbortSignal) => Promise<boolean[]>;
-  createFolders: (project: string, paths: string[]) => Promise<unknown>;
   retry: Retry;
   store: BatchStore;
-  /** Returns the reason for a file whose folder was moved or deleted. */
-  folderGone: () => Error;
   onUploaded: () => void;
   onError: (error: unknown) => void;
 }
@@ -52,8 +50,7 @@ interface Batch {
   identical: number;
   /** True once all files have been discovered. */
   isScanned: boolean;
-  /** Folders that were moved or deleted since the batch started. Files that are queued later must avoid them. */
-  goneFolders: Set<string>;
+  folders: Folders;
 }
 
 interface QueuedFile extends Upload {
@@ -61,8 +58,6 @@ interface QueuedFile extends Upload {
   sentBytes: number;
   /** Set after the file has failed in a bundle, because only its own request reports the reason. */
   sendAlone?: boolean;
-  /** Set if the file must not be sent again, because its folder is gone. */
-  error?: Error;
 }
 
 /** A file whose path is occupied by a different file or by a folder. */
@@ -100,7 +95,7 @@ export type UploadQueue = ReturnType<typeof createUploadQueue>;
 
 export function createUploadQueue(deps: UploadQueueDeps) {
   const { retry, store } = deps;
-  const lookup: Lookup = (project, paths) => retry(() => deps.lookup(project, paths));
+  const lookup = (batch: Batch, paths: string[]) => retry(() => batch.folders.lookup(paths));
 
   const smallFiles: QueuedFile[] = [];
   const largeFiles: QueuedFile[] = [];
@@ -121,7 +116,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   void store.listInterrupted().then(setInterrupted);
 
   /** Uploads files into a folder. Resolves once all of them have been discovered and looked up. */
-  async function add(source: Source, target: Target) {
+  async function add(source: Source, target: Target, known: KnownFolders = new Map()) {
     const id = crypto.getRandomValues(new Uint32Array(2)).join("-");
     const names = topLevelNames(source);
     const { handles } = source;
@@ -133,7 +128,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       remaining: 0,
       identical: 0,
       isScanned: false,
-      goneFolders: new Set(),
+      folders: deps.trackFolders(target, known),
     };
     if (batches.size === 0) resetTotals();
     batches.add(batch);
@@ -188,20 +183,24 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   /** Queues the files whose paths are free, creates empty folders, and returns the other files. */
   async function enqueueNew(batch: Batch, files: WalkedFile[]): Promise<Conflict[]> {
     const paths = files.map((file) => file.path);
-    const entries = await lookup(batch.target.project, paths);
+    const entries = await lookup(batch, paths);
     const existing: Conflict[] = [];
     const emptyFolders: string[] = [];
     for (const [index, { path, file }] of files.entries()) {
       const entry = entries[index];
-      if (!file && entry) skipIdentical(batch, path);
-      else if (!file && isInGoneFolder(batch, path)) markDone(batch);
+      if (!file && entry && !(entry instanceof Problem)) skipIdentical(batch, path);
       else if (!file) emptyFolders.push(path);
+      else if (entry instanceof Problem) reject({ batch, path, file }, entry);
       else if (entry) existing.push({ path, file, entry });
-      else enqueueOrReject(batch, path, file, 0);
+      else enqueue(batch, path, file, 0);
     }
     if (emptyFolders.length > 0) {
-      await retry(() => deps.createFolders(batch.target.project, emptyFolders)).catch(deps.onError);
-      totals.added += emptyFolders.length;
+      try {
+        await retry(() => batch.folders.create(emptyFolders));
+        totals.added += emptyFolders.length;
+      } catch (error) {
+        deps.onError(error);
+      }
       emptyFolders.forEach(() => markDone(batch));
     }
     return existing;
@@ -244,12 +243,12 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       if (resolution === "skip") {
         markDone(batch);
       } else if (resolution === "replace" && entry.type !== "folder") {
-        enqueueOrReject(batch, path, file, entry.version);
+        enqueue(batch, path, file, entry.version);
       } else {
         // A file never replaces a folder, so in that case, too, the file is uploaded under a free name.
         try {
-          const freePath = await findFreePath(lookup, batch.target.project, path, file);
-          if (freePath) enqueueOrReject(batch, freePath, file, 0);
+          const freePath = await findFreePath((paths) => lookup(batch, paths), path, file);
+          if (freePath) enqueue(batch, freePath, file, 0);
           else markDone(batch);
         } catch (error) {
           reject({ batch, path, file }, error);
@@ -263,15 +262,11 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     await skipOrPrompt(batch, await enqueueNew(batch, files));
   }
 
-  function enqueueOrReject(batch: Batch, path: string, file: File, replaces: number) {
-    if (isInGoneFolder(batch, path)) reject({ batch, path, file }, deps.folderGone());
-    else enqueue(batch, path, file, replaces);
-  }
-
   function enqueue(batch: Batch, path: string, file: File, replaces: number) {
     totals.bytes += file.size;
     const queue = connectionsFor(file) > 1 ? largeFiles : smallFiles;
-    queue.push({ batch, project: batch.target.project, path, file, replaces, sentBytes: 0 });
+    const parentId = batch.folders.known.get(parentOf(path))?.id;
+    queue.push({ batch, project: batch.target.project, path, parentId, file, replaces, sentBytes: 0 });
     // Deferred, so that files from the same lookup can be bundled.
     queueMicrotask(startUploads);
   }
@@ -306,7 +301,6 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     for (const [index, file] of files.entries()) {
       inFlight.delete(file);
       if (added[index]) markUploaded(file);
-      else if (file.error) rejectQueued(file, file.error);
       else smallFiles.unshift({ ...file, sendAlone: !signal.aborted });
     }
     startUploads();
@@ -325,13 +319,13 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       markUploaded(file);
     } catch (error) {
       totals.bytes -= file.file.size;
-      if (file.error) {
-        reject(file, file.error);
-      } else if (signal.aborted) {
+      if (signal.aborted) {
         enqueue(file.batch, file.path, file.file, file.replaces);
       } else if (error instanceof Problem && error.code === "conflict") {
         // Another client wrote to the path first, or the response to an earlier attempt was lost.
         recheck(file.batch, [file]).catch((recheckError) => reject(file, recheckError));
+      } else if (error instanceof Problem && error.code === "not-found") {
+        await rejectNotFound(file, error);
       } else {
         reject(file, error);
       }
@@ -344,44 +338,28 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     setRejected((all) => [...all, { batch, path, file, error: error as Error }]);
   }
 
-  function rejectQueued(file: QueuedFile, error: Error) {
-    totals.bytes -= file.file.size;
-    reject(file, error);
-  }
+  /** Rejects a file that got a 404. If its folder is gone, the folder's queued files are not even sent. */
+  async function rejectNotFound(file: QueuedFile, error: Problem) {
+    const [found] = await lookup(file.batch, [file.path]).catch(() => []);
+    if (!(found instanceof Problem)) return reject(file, error);
 
-  /**
-   * Handles a folder that has left `path` in the project with one of the `projectNames`. Its queued files go to
-   * `destination`. Without one they are rejected, like the files that are not queued yet. Otherwise they would
-   * recreate the folder, where the wrong people may see them.
-   */
-  function followFolder(projectNames: string[], path: string, destination?: string) {
-    for (const { target, goneFolders } of batches) {
-      if (projectNames.includes(target.project)) goneFolders.add(path);
-    }
-
-    const isInside = (file: QueuedFile) =>
-      projectNames.includes(file.project) && file.path.startsWith(`${path}/`);
-    for (const file of [...smallFiles, ...largeFiles, ...inFlight.keys()].filter(isInside)) {
-      if (destination === undefined) file.error = deps.folderGone();
-      else file.path = destination + file.path.slice(path.length);
-      inFlight.get(file)?.abort();
-    }
-
+    reject(file, found);
     for (const queue of [smallFiles, largeFiles]) {
-      for (const file of queue.splice(0)) {
-        if (file.error) rejectQueued(file, file.error);
-        else queue.push(file);
+      for (const other of queue.splice(0)) {
+        if (other.batch === file.batch && other.parentId === file.parentId) {
+          totals.bytes -= other.file.size;
+          reject(other, found);
+        } else {
+          queue.push(other);
+        }
       }
     }
-    scheduleProgress();
   }
 
   async function retryRejected() {
     const files = rejected();
     setRejected([]);
     for (const batch of new Set(files.map((file) => file.batch))) {
-      // The user has seen the reason, and wants the files at their old path.
-      batch.goneFolders.clear();
       const ofBatch = files.filter((file) => file.batch === batch);
       await recheck(batch, ofBatch);
     }
@@ -405,12 +383,12 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   }
 
   /** Returns false if the browser cannot reopen the files, so that the user has to add them again. */
-  async function resumeInterrupted({ handles, target }: InterruptedBatch): Promise<boolean> {
+  async function resumeInterrupted({ handles, target, folders }: InterruptedBatch): Promise<boolean> {
     const permissions = await Promise.all(
       handles.map((handle) => (handle as HandleWithPermission).requestPermission?.({ mode: "read" })),
     );
     if (handles.length === 0 || permissions.some((permission) => permission !== "granted")) return false;
-    await add({ files: [], entries: [], handles }, target);
+    await add({ files: [], entries: [], handles }, target, folders);
     return true;
   }
 
@@ -454,12 +432,13 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     progressTimer ??= setTimeout(() => {
       progressTimer = undefined;
       setProgress(summarize());
-      for (const { id, target, names, handles, remaining } of batches) {
+      for (const { id, target, names, handles, folders, remaining } of batches) {
         void store.save({
           id,
           target,
           names: [...names].slice(0, MAX_SAVED_NAMES),
           handles,
+          folders: folders.known,
           count: remaining,
         });
       }
@@ -502,7 +481,6 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     isPaused,
     pause,
     resume,
-    followFolder,
     prompts,
     rejected,
     retryRejected,
@@ -511,13 +489,6 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     resumeInterrupted,
     dismissInterrupted,
   };
-}
-
-function isInGoneFolder({ goneFolders }: Batch, path: string): boolean {
-  for (let folder = parentOf(path); folder; folder = parentOf(folder)) {
-    if (goneFolders.has(folder)) return true;
-  }
-  return false;
 }
 
 /** Records that a file is on the server, so that the user need not add it again after an interruption. */

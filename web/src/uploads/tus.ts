@@ -16,6 +16,8 @@ const GUEST_REQUEST_BYTES = 8 * 1024 * 1024;
 export interface Upload {
   project: string;
   path: string;
+  /** The ID of the file's folder. If it is set, the server gets only the last name of `path`. */
+  parentId?: string;
   file: File;
   /** The version to replace, or 0 for a new file. */
   replaces: number;
@@ -42,23 +44,26 @@ export function uploadFile(
 
 /** Like `uploadFile`, but without retries. */
 export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress: (bytes: number) => void) {
-  const { project, path, file, replaces } = upload;
+  const { project, path, parentId, file, replaces } = upload;
   const { Upload: TusUpload } = await import("tus-js-client");
   // The listener below would miss an abort that happened while the library was loading.
   signal.throwIfAborted();
   const isLarge = file.size >= LARGE_FILE_BYTES;
   // A guest cannot look up files. After a lost response, only resuming avoids a duplicate.
   const isResumable = isLarge || isGuest();
+  const folder: Record<string, string> = parentId ? { parent_id: parentId } : { path: parentOf(path) };
   await new Promise<void>((resolve, reject) => {
     const tus = new TusUpload(file, {
-      // Partial uploads have no metadata, so the URL names the project.
+      // The URL names the project, which partial uploads need too.
       endpoint: `${location.origin}${basePath}/api/tus?project=${encodeURIComponent(project)}`,
       metadata: {
         filename: nameOf(path),
-        path: parentOf(path),
+        ...folder,
         mtime: String(file.lastModified / 1000),
         if_version: String(replaces),
       },
+      // If the folder is gone, the server says so before any data is sent.
+      metadataForPartialUploads: folder,
       parallelUploads: isLarge ? PARALLEL_PARTS : 1,
       uploadDataDuringCreation: !isResumable,
       storeFingerprintForResuming: isResumable,
