@@ -45,6 +45,24 @@ for (const [name, end] of Object.entries(ENDINGS)) {
   });
 }
 
+test("after a revocation, only the same user's next login can read unsaved text", async ({
+  server,
+  anna,
+  openAs,
+}) => {
+  const page = await openAs(anna, "/p/home?open=secret.txt", { hasWorker: false });
+  await page.route("**/api/tus*", (route) => route.abort());
+  await page.getByRole("textbox", { name: "secret.txt" }).fill("the new combination");
+  await expect(page.getByText("Not saved yet")).toBeVisible();
+  await server.send("DELETE", "/api/auth/sessions", { by: anna });
+  await expectCleared(page);
+
+  const context = page.context();
+  await page.close();
+  await logIn(await openPage(context, server.url), anna);
+  await expect.poll(() => server.text("secret.txt")).toBe("the new combination");
+});
+
 test("a logout asks before it discards unsaved text, and then clears every tab @gate", async ({
   server,
   anna,

@@ -4,13 +4,14 @@ import { confirm } from "../components/confirm";
 import { displayName, nameOf } from "../files/paths";
 import { language } from "../i18n";
 import { featureTexts } from "../i18n/features";
-import { draftKeys, readDraft, unsavedDrafts } from "./stored-drafts";
+import { readDraft } from "./draft-cipher";
+import { draftKeys, unsavedDrafts } from "./stored-drafts";
 
 const texts = () => featureTexts().documents.discard;
 
 /** Returns false if the user wants to keep the text. */
 export async function confirmDiscard(): Promise<boolean> {
-  const drafts = [...draftKeys().map(readDraft), ...unsavedDrafts.keys()];
+  const drafts = [...draftKeys().flatMap((key) => readDraft(key) ?? []), ...unsavedDrafts.keys()];
   const names = new Set(drafts.map(({ path }) => texts().quoted(displayName(nameOf(path)))));
   if (names.size === 0) return true;
 

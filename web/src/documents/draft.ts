@@ -19,9 +19,10 @@ import { loadProjects, privateProject } from "../layout/projects";
 import { me } from "../session/session";
 import { fetchReaders } from "../sharing/readers";
 import { withRetry } from "../uploads/retry";
-import { uploadFile } from "../uploads/tus";
+import { uploadOnce } from "../uploads/tus";
 import { featureTexts } from "../i18n/features";
-import { draftKeys, draftPrefix, readDraft, unsavedDrafts, type StoredDraft } from "./stored-drafts";
+import { readDraft, writeDraft } from "./draft-cipher";
+import { draftKeys, draftPrefix, unsavedDrafts, type StoredDraft } from "./stored-drafts";
 
 const texts = () => featureTexts().documents.draft;
 
@@ -44,7 +45,8 @@ export function hashOf(bytes: Uint8Array): string {
 export function saveStoredDrafts() {
   const ownKeys = new Set(unsavedDrafts.values());
   for (const key of draftKeys()) {
-    if (!ownKeys.has(key)) void createDraft(readDraft(key), undefined, key).close();
+    const data = ownKeys.has(key) ? undefined : readDraft(key);
+    if (data) void createDraft(data, undefined, key).close();
   }
 }
 
@@ -117,7 +119,7 @@ export function createDraft(
     }
     unsavedDrafts.set(data, key);
     try {
-      localStorage.setItem(key, JSON.stringify(data));
+      writeDraft(key, data);
     } catch {
       // Storage is full. The page still warns before unloading.
     }
@@ -170,7 +172,8 @@ export function createDraft(
       persist(content);
       try {
         const file = new File([bytes], nameOf(path));
-        await uploadFile(
+        // A retry has to start over, because another file may have taken the path by then.
+        await uploadOnce(
           { project, path, file, replaces: entry!.version },
           new AbortController().signal,
           () => {},
@@ -248,7 +251,8 @@ export function createDraft(
       clearTimeout(timer);
       timer = window.setTimeout(() => enqueue(save), AUTOSAVE_DELAY_MS);
     },
-    saveAsCopy: () => enqueue(saveCopy),
+    // A retry must not create a second copy.
+    saveAsCopy: () => enqueue(() => (copyNotice ? save() : saveCopy())),
     discard() {
       const discarded = { ...data };
       persist(undefined);

@@ -3,7 +3,7 @@
 import { basePath } from "../router";
 import { me } from "../session/session";
 
-/** The record in localStorage. */
+/** The record in localStorage, which `draft-cipher.ts` reads and writes. */
 export interface StoredDraft {
   project: string;
   /** The file's ID. A draft without one is saved like a draft whose file is gone. */
@@ -26,5 +26,3 @@ export const unsavedDrafts = new Map<StoredDraft, string>();
 export const draftPrefix = () => `draft/${me()?.user}${basePath}:`;
 
 export const draftKeys = () => Object.keys(localStorage).filter((key) => key.startsWith(draftPrefix()));
-
-export const readDraft = (key: string): StoredDraft => JSON.parse(localStorage.getItem(key)!);
