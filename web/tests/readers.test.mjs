@@ -66,6 +66,40 @@ test("open pages follow invitations, members and links @gate", async ({
   expectNoFaults(folder);
 });
 
+test("a moved file names the people who can still read its earlier versions", async ({
+  server,
+  anna,
+  ben,
+  trip,
+  openAs,
+}) => {
+  await server.send("PUT", "/dav/home/list.txt", { by: ben, body: "milk" });
+  await server.change([{ op: "rename", path: "list.txt", to: "list.txt", to_project: "Trip" }], anna);
+  const page = await openAs(anna, "/p/Trip");
+  const notice = /admin and ben can still read earlier versions/;
+  const dialog = await openShareDialog(page, "list.txt");
+  await expect(dialog.getByText(notice)).toBeVisible();
+  await expect(dialog.getByText("Only members")).toHaveCount(0);
+  await expectAccessible(page);
+  await closeWithEscape(page);
+  expectNoFaults(page);
+
+  await link(page, "You · 2 more for earlier versions · Manage").click();
+  await expect(page).toHaveURL(new RegExp(trip));
+  await expect(page.getByText(notice)).toBeVisible();
+});
+
+test("a person can be added after the suggestions have failed", async ({ anna, ben: _ben, trip, openAs }) => {
+  const page = await openAs(anna, `/${trip}`, { hasWorker: false });
+  await button(page, "Invite").click();
+  await routeFirst(page, "**/api/people?*", (route) => route.abort());
+  await page.getByRole("dialog").locator("input[name=user]").fill("ben");
+  await button(page, "Add").click();
+  await expect(button(page, "ben: Editor")).toBeAttached();
+  // The page also asks for the folder that the project was made from.
+  expectNoFaults(page, { except: /net::ERR_|status of 404/ });
+});
+
 test("invitations name their role, and can be withdrawn wherever members are", async ({
   server,
   anna,
@@ -120,7 +154,7 @@ test("a link setting that was not saved goes back to its real value", async ({
   const dialog = await openShareDialog(page, "Inbox");
   await dialog.getByRole("switch").click();
   const [kind, expiry] = ["They can", "Expires"].map((name) => dialog.getByRole("combobox", { name }));
-  await routeFirst(page, "**/shares/*", (route) => route.abort(), 2);
+  await routeFirst(page, "**/shares/*", (route) => route.fulfill({ status: 500, json: {} }), 2);
   await kind.selectOption("upload");
   await expect(kind).toHaveValue("read");
   await expiry.selectOption("1");
@@ -133,6 +167,35 @@ test("a link setting that was not saved goes back to its real value", async ({
   const [saved] = (await asAnna("GET", `${trip}/shares`)).items;
   expect(saved.kind).toBe("read");
   expect(Math.round((new Date(saved.expires) - new Date(saved.created_at)) / 86_400_000)).toBe(30);
+});
+
+test("the share dialog follows a link whose response was lost, or that was removed elsewhere", async ({
+  anna,
+  trip,
+  asAnna,
+  openAs,
+}) => {
+  const page = await openAs(anna, "/p/Trip", { permissions, hasWorker: false });
+  const dialog = await openShareDialog(page, "Inbox");
+  await routeFirst(page, "**/projects/*/shares", (route) => route.fetch().then(() => route.abort()));
+  await dialog.getByRole("switch").click();
+  await expect(dialog.getByRole("alert")).toContainText("The server did not confirm the change.");
+  await expect(dialog.getByRole("switch")).toBeChecked();
+
+  await button(dialog, "Copy link").click();
+  await expect(dialog.getByText("Link copied.")).toBeVisible();
+  const [share] = (await asAnna("GET", `${trip}/shares`)).items;
+  await asAnna("DELETE", `${trip}/shares/${share.id}`);
+  await expect(dialog.getByText("Only members of the project can open this.")).toBeVisible();
+});
+
+test("the open file of a removed member closes", async ({ ben, trip, asAnna, openAs }) => {
+  await asAnna("POST", `${trip}/members`, { user: "ben", role: "editor" });
+  const page = await openAs(ben, "/p/Trip (anna)?open=plan.txt");
+  await expect(page.getByRole("textbox", { name: "plan.txt" })).toHaveValue("north");
+  await asAnna("DELETE", `${trip}/members/ben`);
+  await expect(page.getByRole("textbox", { name: "plan.txt" })).toHaveCount(0);
+  await expect(page.getByText("This folder does not exist")).toBeVisible();
 });
 
 test("earlier uploads become readable only after a question", async ({

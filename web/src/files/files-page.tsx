@@ -66,6 +66,7 @@ export function FilesPage() {
   });
 
   const isMissing = () => folder.problem()?.code === "not-found";
+  const hasLostAccess = () => isMissing() && !project();
   const canWrite = () => !isMissing() && isWritable(project());
   createEffect(() => {
     const uploadTarget = { project: folder.params().project, path: path(), name: nameOf(path()) || name() };
@@ -172,7 +173,7 @@ export function FilesPage() {
       <Show when={isDetailsOpen() && !openFileName()}>
         <DetailsPane folder={folder} selection={selection} canWrite={commands.canWrite()} />
       </Show>
-      <Show when={openFileName()}>
+      <Show when={!hasLostAccess() && openFileName()}>
         {(name) => <Viewer folder={folder} commands={commands} name={name()} onSelect={selectAt} />}
       </Show>
     </>

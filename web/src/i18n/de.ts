@@ -73,6 +73,7 @@ export const core: CoreTexts = {
       members: (n) => (n === 1 ? "Du" : `${n} Mitglieder`),
       invites: (n) => (n === 1 ? "1 Einladung" : `${n} Einladungen`),
       links: (n) => (n === 1 ? "1 Link" : `${n} Links`),
+      earlierReaders: (n) => `${n} weitere für frühere Versionen`,
       manage: "Verwalten",
       inPlace: "Schreibgeschützt",
       add: "Hinzufügen",
@@ -758,6 +759,8 @@ export const features: FeatureTexts = {
         unreachable: "Der Server war nicht erreichbar",
         unsent: "Das Hochladen kommt nicht voran",
         download_failed: "Ein Download ist fehlgeschlagen",
+        deletion_incomplete: "Ein gelöschter Ordner bleibt auf dem Server",
+        history_stayed: "Frühere Versionen sind zurückgeblieben",
         bulk_download: "Ein Programm lädt alles herunter",
         check_failed: "Eine Prüfung ist fehlgeschlagen",
       },
@@ -1168,6 +1171,10 @@ export const features: FeatureTexts = {
       foldersOnly:
         "Um mit weiteren Personen an dieser Datei zu arbeiten, teile einen Ordner, der sie enthält.",
       private: "Dieses Projekt ist nur für dich. Du kannst seine Ordner einzeln teilen.",
+      earlierReaders: (names, count) =>
+        `${names} ${count === 1 ? "kann" : "können"} noch frühere Versionen lesen`,
+      earlierReadersNote:
+        "Diese Versionen sind im Verlauf des Projekts geblieben, aus dem die Dateien verschoben wurden.",
     },
     projectPage: {
       missing: "Dieses Projekt wurde gelöscht, oder du bist kein Mitglied",
@@ -1707,6 +1714,7 @@ export const features: FeatureTexts = {
       readersUnknown: "Wer Zugriff hat, ließ sich nicht prüfen.",
       offButInvites: "Aus. Mitglieder und alle, die eine Einladung annehmen, können das öffnen.",
       notSaved: "Die Änderung wurde nicht gespeichert.",
+      notConfirmed: "Der Server hat die Änderung nicht bestätigt.",
       revealUploads: (folder) =>
         `Gästen, die Dateien in „${folder}“ abgelegt haben, wurde gesagt, dass andere mit dem Link sie nicht sehen. Diese Dateien allen mit diesem Link zeigen?`,
       reveal: "Dateien zeigen",

@@ -75,6 +75,7 @@ export const core = {
       members: (n: number) => (n === 1 ? "You" : `${n} members`),
       invites: (n: number) => (n === 1 ? "1 invitation" : `${n} invitations`),
       links: (n: number) => (n === 1 ? "1 link" : `${n} links`),
+      earlierReaders: (n: number) => `${n} more for earlier versions`,
       manage: "Manage",
       inPlace: "Read-only",
       add: "Add",
@@ -757,6 +758,8 @@ export const features = {
         unreachable: "The server was unreachable",
         unsent: "Uploads are stuck",
         download_failed: "A download has failed",
+        deletion_incomplete: "A deleted folder stays on the server",
+        history_stayed: "Earlier versions have stayed behind",
         bulk_download: "A program is downloading everything",
         check_failed: "A check failed",
       } as Record<string, string>,
@@ -1159,6 +1162,9 @@ export const features = {
       ownersOnly: (project: string) => `Only owners of “${project}” can add people. You can share a link.`,
       foldersOnly: "To work on this file with someone else, share a folder that contains it.",
       private: "This project is just for you. You can share its folders one by one.",
+      earlierReaders: (names: string, _count: number) => `${names} can still read earlier versions`,
+      earlierReadersNote:
+        "These versions stayed in the history of the project that the files were moved from.",
     },
     projectPage: {
       missing: "This project was deleted, or you are not a member",
@@ -1687,6 +1693,7 @@ export const features = {
       readersUnknown: "Could not check who has access.",
       offButInvites: "Off. Members, and people who accept an invitation, can open this.",
       notSaved: "The change was not saved.",
+      notConfirmed: "The server did not confirm the change.",
       revealUploads: (folder: string) =>
         `Guests who added files to “${folder}” were told that others with the link cannot see them. Show those files to everyone with this link?`,
       reveal: "Show their files",

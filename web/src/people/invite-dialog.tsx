@@ -9,6 +9,7 @@ import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Icon } from "../components/icon";
+import { latestValue } from "../components/latest-value";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n/features";
 import { absoluteUrl } from "../sharing/address";
@@ -189,7 +190,7 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
           </button>
         </div>
         <datalist id="people">
-          <For each={suggestions.latest}>
+          <For each={latestValue(suggestions)}>
             {(person) => <option value={person.name}>{person.display_name}</option>}
           </For>
         </datalist>

@@ -8,6 +8,7 @@ import { Icon } from "../components/icon";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
+import { EarlierReaders } from "./earlier-readers";
 import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
 import { roleName } from "./roles";
@@ -54,6 +55,7 @@ export function Members(props: MembersProps) {
           )}
         </For>
         <Invitations project={props.project} invites={props.readers?.invites} />
+        <EarlierReaders users={props.readers?.earlier_readers} />
       </ul>
       <Switch
         fallback={

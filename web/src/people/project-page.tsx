@@ -23,6 +23,7 @@ import { readersVersion, reloadReaders } from "../sharing/readers";
 import { loadStars } from "../starred/stars";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
+import { EarlierReaders } from "./earlier-readers";
 import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
 import { ProjectSettings } from "./project-settings";
@@ -120,6 +121,7 @@ function MembersCard(props: CardProps) {
         )}
       </For>
       <Invitations project={props.project} invites={props.readers?.invites} />
+      <EarlierReaders users={props.readers?.earlier_readers} />
     </Card>
   );
 }

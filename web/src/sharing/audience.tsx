@@ -31,12 +31,13 @@ const isPrivate = (readers: Readers) => readers.members_only && readers.members.
 
 function describe(readers: Readers): string {
   if (isPrivate(readers)) return texts().onlyYou;
-  const { members, invites, links, omitted_links } = readers;
+  const { members, invites, links, omitted_links, earlier_readers } = readers;
   const linkCount = links.filter(({ kind }) => kind !== "upload").length + omitted_links;
   const parts = [
     texts().members(members.length),
     invites.length > 0 && texts().invites(invites.length),
     linkCount > 0 && texts().links(linkCount),
+    earlier_readers.length > 0 && texts().earlierReaders(earlier_readers.length),
   ];
   return parts.filter(Boolean).join(" · ");
 }

@@ -1,7 +1,8 @@
 // Shares a file or folder with the project's members, or with anyone through a link.
 
-import { Show, createMemo, createResource, createSignal, onMount, untrack } from "solid-js";
+import { Show, createEffect, createMemo, createResource, createSignal, on, onMount, untrack } from "solid-js";
 import { Problem } from "../api/client";
+import { isUnavailable } from "../api/problem";
 import type { Link, Project } from "../api/types";
 import { findProject } from "../layout/projects";
 import { Members } from "../people/members";
@@ -13,11 +14,11 @@ import { displayName } from "../files/paths";
 import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { LinkSettings } from "./link-settings";
-import { linkUrl, linksTo, loadLinks, createLink, removeLink, type Consent } from "./links";
+import { linkUrl, links, linksTo, loadLinks, createLink, removeLink, type Consent } from "./links";
 import { LinksCard } from "./links-card";
 import { describeInactive } from "./link-state";
 import { createReaders } from "./create-readers";
-import { readersVersion } from "./readers";
+import { readersVersion, reloadReaders } from "./readers";
 
 const texts = () => featureTexts().sharing.shareDialog;
 
@@ -73,6 +74,10 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
   // The card stays after its last link was revoked, because it has the focus.
   const showsOtherLinks = createMemo((wasShown) => wasShown || Boolean(otherLinks()?.length));
 
+  // A status such as “Link copied” is outdated once the link has been removed elsewhere.
+  const shownId = createMemo(() => link()?.id);
+  createEffect(on(shownId, () => isBusy() || setStatus(undefined)));
+
   /** Runs a change and shows the result inline, because the dialog covers the toasts. */
   async function runWithStatus(change: (consent: Consent) => Promise<string | void>, consent: Consent = {}) {
     setBusy(true);
@@ -88,6 +93,10 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
           confirmLabel: texts().reveal,
           run: () => runWithStatus(change, { reveal_uploads: true }),
         });
+      } else if (error instanceof Problem && isUnavailable(error.status)) {
+        // The server may have made the change, and only its response was lost.
+        setFailure(`${texts().notConfirmed} ${error.message}`);
+        reloadReaders();
       } else {
         setFailure(`${texts().notSaved} ${(error as Error).message}`);
       }
@@ -174,7 +183,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
             role="switch"
             aria-checked={link() !== undefined}
             aria-label={texts().anyone}
-            disabled={isBusy() || ownLinks.state === "pending"}
+            disabled={isBusy() || ownLinks.state === "pending" || !links()}
             onClick={onSwitch}
           />
         </header>
