@@ -9,6 +9,7 @@
 //!
 //! Once a link is used up, a client can finish its download, but cannot repeat it.
 
+use super::progress::{Progress, sent_range};
 use crate::auth::cookie;
 use crate::auth::login_limiter::network;
 use axum::BoxError;
@@ -54,8 +55,10 @@ pub(crate) struct DownloadCounter {
     /// When each download was counted, keyed by [`DownloadKey::client`].
     counted_at: Mutex<HashMap<Hash, Tick>>,
     /// The bytes sent since the last counted download, keyed by [`DownloadKey::link`] and by
-    /// [`DownloadKey::content`], and all bytes sent to a client, keyed by [`DownloadKey::client`].
+    /// [`DownloadKey::content`].
     sent_bytes: Mutex<HashMap<Hash, u64>>,
+    /// What each client has been sent, keyed by [`DownloadKey::client`].
+    progress: Mutex<HashMap<Hash, Progress>>,
     /// Serializes the counting for each link.
     locks: KeyedLocks,
 }
@@ -209,23 +212,46 @@ impl DownloadCounter {
         on_complete: impl Fn() + Send + 'static,
     ) -> Body {
         let size_bytes = file_size(headers);
-        let length = headers
-            .get(header::CONTENT_LENGTH)
-            .and_then(|value| value.to_str().ok()?.parse().ok());
-        let mut remaining_bytes: u64 = length.unwrap_or(size_bytes);
+        let mut unsent = sent_range(headers, size_bytes);
+        self.begin_response(&download);
         // An empty file has no frame that could trigger the call.
         if size_bytes == 0 {
             on_complete();
         }
         Body::new(body.map_frame(move |frame| {
             let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
-            remaining_bytes = remaining_bytes.saturating_sub(bytes);
-            let sent_bytes = self.add_sent_bytes(download.client, bytes);
-            if sent_bytes >= size_bytes && remaining_bytes == 0 {
+            let sent = unsent.start..unsent.start.saturating_add(bytes);
+            unsent.start = sent.end;
+
+            let is_complete = match self.progress.lock().get_mut(&download.client) {
+                Some(progress) => {
+                    progress.add(sent);
+                    progress.is_complete(size_bytes)
+                }
+                None => false,
+            };
+            if is_complete && unsent.is_empty() {
                 on_complete();
             }
             frame
         }))
+    }
+
+    /// Makes sure that a download has a [`Progress`], and that it is not from an earlier day's
+    /// download of the same content.
+    fn begin_response(&self, download: &DownloadKey) {
+        let mut counted_at = self.counted_at.lock();
+        let mut progress = self.progress.lock();
+        let counted = counted_at.get(&download.client);
+        if counted.is_some_and(|at| tick().since(*at) >= RESUME_WINDOW) {
+            counted_at.remove(&download.client);
+            progress.remove(&download.client);
+        }
+        if progress.len() >= MAX_TRACKED_DOWNLOADS {
+            counted_at.clear();
+            progress.clear();
+        }
+        progress.entry(download.client).or_default();
     }
 
     /// Adds sent bytes to one of the hashes in a [`DownloadKey`], and returns the new total.
@@ -247,17 +273,24 @@ impl DownloadCounter {
             .is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
     }
 
-    /// Returns true if the response with these `headers` continues a counted download.
-    ///
-    /// A client may start over until it has been sent the whole file. After that, it may still ask
-    /// for a later part, because sent bytes can get lost in the buffers of a proxy or the network.
-    pub(crate) fn is_resumed(&self, download: &DownloadKey, headers: &HeaderMap) -> bool {
-        let sent_bytes = self.sent_bytes.lock().get(&download.client).copied();
-        let is_incomplete = sent_bytes.unwrap_or_default() < file_size(headers);
-        let is_later_part = headers
-            .get(header::CONTENT_RANGE)
-            .is_some_and(|range| !range.as_bytes().starts_with(b"bytes 0-"));
-        self.is_counted(download) && (is_incomplete || is_later_part)
+    /// Returns true if a used-up link may send the response with these `headers`, because it
+    /// continues a counted download. Only a response that `has_body` uses up any allowance.
+    pub(crate) fn admit_resumption(
+        &self,
+        download: &DownloadKey,
+        headers: &HeaderMap,
+        has_body: bool,
+    ) -> bool {
+        if !self.is_counted(download) {
+            return false;
+        }
+        let size_bytes = file_size(headers);
+        let range = sent_range(headers, size_bytes);
+        match self.progress.lock().get_mut(&download.client) {
+            Some(progress) if has_body => progress.admit(range, size_bytes),
+            Some(progress) => progress.clone().admit(range, size_bytes),
+            None => false,
+        }
     }
 
     /// Counts a download for the link `link_id` by calling `count`, unless it has already been

@@ -4,13 +4,15 @@
 //!
 //! - `password` prompts for a link's password, and recognizes browsers that have already entered
 //!   it.
-//! - `downloads` counts downloads for links that have a download limit.
+//! - `downloads` counts downloads for links that have a download limit, and `progress` decides
+//!   what a used-up link still sends.
 //! - `upload_page` accepts uploads into a folder whose contents stay hidden, and `multipart` parses
 //!   them.
 
 mod downloads;
 mod multipart;
 mod password;
+mod progress;
 mod upload_page;
 
 use super::auth::basic::Auth;
@@ -311,10 +313,14 @@ impl Shares {
 
         // A link that is used up only lets its recipients finish their downloads.
         let download_key = downloads::download_key(link, address, response.headers());
-        let is_resumed = download_key
-            .is_some_and(|download| self.downloads.is_resumed(&download, response.headers()));
-        if link.downloads_left == Some(0) && !is_resumed {
-            return Err(unknown_link());
+        if link.downloads_left == Some(0) {
+            let is_admitted = download_key.is_some_and(|download| {
+                self.downloads
+                    .admit_resumption(&download, response.headers(), is_get)
+            });
+            if !is_admitted {
+                return Err(unknown_link());
+            }
         }
         if response.status() == StatusCode::NOT_FOUND {
             return Err(Error::not_found("not found"));
