@@ -27,6 +27,10 @@ use std::sync::{Arc, OnceLock};
 /// Returns true if the user with this name finds moved files at their forwarding address.
 pub type ForwardingProbe = Box<dyn Fn(&str, &Forwarding) -> Result<bool> + Send + Sync>;
 
+/// Prepares for a restore that is about to copy a file's past state, to the given node and folder.
+pub type RestoreHook =
+    Box<dyn Fn(Arc<dyn Catalog>, &Node, NodeId, NodeId) -> Result<()> + Send + Sync>;
+
 /// Checks, applies and announces the commits of a drive.
 #[derive(Clone)]
 pub struct Commits {
@@ -60,6 +64,7 @@ pub struct Commits {
     /// The time and the author that the history records. See [`Commits::backdated`].
     backdating: Option<(Timestamp, Author)>,
     forwarding_probe: Arc<RwLock<Option<ForwardingProbe>>>,
+    restore_hook: Arc<RwLock<Option<RestoreHook>>>,
 }
 
 /// The components that take part in every commit.
@@ -102,6 +107,7 @@ impl Commits {
             quota_scope: QuotaScope::All,
             backdating: None,
             forwarding_probe: Arc::default(),
+            restore_hook: Arc::default(),
         }
     }
 
@@ -165,6 +171,24 @@ impl Commits {
     /// Sets how restores learn whether a user can reach files that have left this project.
     pub fn set_forwarding_probe(&self, probe: ForwardingProbe) {
         *self.forwarding_probe.write() = Some(probe);
+    }
+
+    /// Sets what happens before a restore in place brings a file back as a copy.
+    pub fn set_restore_hook(&self, hook: RestoreHook) {
+        *self.restore_hook.write() = Some(hook);
+    }
+
+    /// Calls the [`RestoreHook`], if there is one.
+    pub(crate) fn before_restored_copy(
+        &self,
+        state: &Node,
+        copy: NodeId,
+        folder: NodeId,
+    ) -> Result<()> {
+        match &*self.restore_hook.read() {
+            Some(hook) => hook(self.catalog.clone(), state, copy, folder),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if `actor` finds moved files at `forwarding`, or if nothing can tell.

@@ -27,6 +27,7 @@ pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod read;
 pub(crate) mod rules_update;
+mod save_guard;
 pub(crate) mod search;
 pub(crate) mod services;
 mod shared_time;

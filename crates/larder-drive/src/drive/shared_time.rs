@@ -78,6 +78,12 @@ impl SharedTime {
         self.state.lock().known_time.at
     }
 
+    /// Returns known time, advanced by the uptime since the last comparison with the clock.
+    pub(super) fn by_uptime(&self) -> Timestamp {
+        let known_time = self.state.lock().known_time;
+        known_time.advanced_by_uptime(self.clock.uptime_ns())
+    }
+
     /// Returns the known time of the newest commit that was made while the clock was behind.
     pub(super) fn last_slow_commit(&self) -> Timestamp {
         self.state.lock().last_slow_commit

@@ -88,6 +88,21 @@ pub fn successor(catalog: &dyn Catalog, node: NodeId, at: &Location) -> Result<O
     Ok(save.map(|save| save.successor))
 }
 
+/// Returns when the name `at` was lost, if the next file that takes it can still be a save.
+pub fn vacated_at(catalog: &dyn Catalog, (parent, name): &Location) -> Result<Option<Timestamp>> {
+    let key = [b"v", &parent.0.to_be_bytes()[..], name.as_bytes()].concat();
+    let vacancy: Option<Vacancy> = decode_intact(catalog.record(TABLE, &key))?;
+    Ok(vacancy.and_then(|vacancy| Some(vacancy.action?.at)))
+}
+
+/// Returns when the saves began that deleting `node` could complete.
+pub fn unfinished_since(catalog: &dyn Catalog, node: NodeId) -> Result<Vec<Timestamp>> {
+    let record = catalog.record(TABLE, &node_key(node));
+    let saves: Vec<Save> = decode_intact(record)?.unwrap_or_default();
+    let unfinished = saves.iter().filter(|save| !save.is_complete);
+    Ok(unfinished.map(|save| save.began.at).collect())
+}
+
 /// Returns false if a name that was lost at `time` was lost before the drive recorded saves.
 pub fn were_recorded_at(catalog: &dyn Catalog, time: Timestamp) -> Result<bool> {
     let begin: Option<Timestamp> = decode_intact(catalog.record(TABLE, BEGIN_KEY))?;
@@ -140,14 +155,22 @@ pub(super) fn recognize(txn: &mut Txn<'_>) -> Result<SavesByChange> {
         else {
             continue;
         };
-        // Skip a draft for now, because publishing it reports another `Linked` change.
         let file = match decode_intact::<Node>(txn.read(&keys::node(*node)))? {
-            Some(node) if node.is_file() && !node.draft => node,
+            Some(node) if node.is_file() => node,
             _ => continue,
         };
 
         let location = (*parent, name.clone());
-        let save = if matches!(change, CatalogChange::Linked { .. }) {
+        let is_linked = matches!(change, CatalogChange::Linked { .. });
+        // Skip a draft for now, because publishing it reports another `Linked` change.
+        if file.draft {
+            if is_linked && action(txn, file.id, index).is_none() {
+                txn.write(vacancy_key(&location), None);
+            }
+            continue;
+        }
+
+        let save = if is_linked {
             name_taken(txn, &file, location, &changes, index)?
         } else {
             has_lost_name = true;

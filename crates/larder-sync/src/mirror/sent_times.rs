@@ -110,7 +110,8 @@ fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     }))
 }
 
-/// Returns when a file was renamed or removed, if `steps` do that.
+/// Returns when a file was renamed or removed, if `steps` do that. For a new name, only says if it
+/// is not a save.
 fn name_change_time(
     id: NodeId,
     steps: &[OutboxStep],
@@ -120,10 +121,24 @@ fn name_change_time(
         let at = match step {
             // A rename of an unsent file is merged into its creation.
             OutboxStep::Create { at, node } if node.node.id == id && node.node.is_file() => {
-                if !step.is_renamed_creation() {
-                    continue;
+                if step.is_renamed_creation() {
+                    let time = arrival_time(id, at, store)?;
+                    return time
+                        .map(|time| store.departure_timing(id, time))
+                        .transpose();
                 }
-                return Ok(arrival_time(id, at, store)?.map(NameTiming::At));
+                if store.departure_timing(id, node.node.btime)? == NameTiming::NotASave {
+                    return Ok(Some(NameTiming::NotASave));
+                }
+                continue;
+            }
+            OutboxStep::Link { node, at, .. } if *node == id => {
+                if let Some(time) = arrival_time(id, at, store)?
+                    && store.departure_timing(id, time)? == NameTiming::NotASave
+                {
+                    return Ok(Some(NameTiming::NotASave));
+                }
+                continue;
             }
             OutboxStep::Unlink { node, at, .. } if *node == id => at,
             OutboxStep::Rename { node, from, .. } if *node == id => from,

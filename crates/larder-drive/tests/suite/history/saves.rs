@@ -64,6 +64,7 @@ impl Fixture {
                 }
                 ["as", user] => self.as_user(user, "laptop"),
                 ["wait"] => self.advance_secs(3600),
+                ["set_back"] => self.clock.jump(-3600 * SECOND_NS),
                 _ => panic!("unknown step {step}"),
             }
         }
@@ -164,6 +165,24 @@ fn versions_from_before_saves_were_recorded_survive_a_purge() -> Result<()> {
         assert!(f.contents("/real").is_empty());
     }
     Ok(())
+}
+
+#[test]
+fn a_clock_that_is_set_back_makes_no_save_and_breaks_none() {
+    for (script, starred) in [
+        ("rm /a; wait; set_back; put /a 2", None),
+        ("rm /a; wait; put /b 2; set_back; mv /b /a", None),
+        ("put /b 2; rm /a; wait; set_back; ln /b /a", None),
+        ("mv /a /b; put /a 2; wait; set_back; rm /b", None),
+        ("wait; set_back; rm /a; put /a 2", Some("/a")),
+        ("wait; set_back; mv /a /b; put /a 2; rm /b", Some("/a")),
+        ("wait; set_back; put /b 2; mv /b /a", Some("/a")),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script("put /a 1; star /a; wait");
+        f.run_script(script);
+        assert_eq!(f.starred_path().as_deref(), starred, "{script}");
+    }
 }
 
 #[test]

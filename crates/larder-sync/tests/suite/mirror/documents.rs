@@ -124,6 +124,52 @@ impl World {
     }
 }
 
+/// The drive marks such a change if the device's clock has been set back since the deletion.
+#[test]
+fn a_file_that_takes_a_name_without_a_save_gets_no_document() {
+    for way in ["new", "draft", "mv", "ln"] {
+        for is_online in [true, false] {
+            let (world, document) = World::new(is_online);
+            world.run("new b.txt; rm a.txt");
+            let device = &world.device;
+            let (parent, name) = (ROOT, name("a.txt"));
+            let mut id = device.lookup(ROOT, "b.txt");
+            let op = match way {
+                "ln" => Op::Link {
+                    node: id,
+                    parent,
+                    name,
+                },
+                "mv" => Op::Rename {
+                    from: (ROOT, super::name("b.txt")),
+                    to: (parent, name),
+                    replace: Replace::Posix,
+                },
+                _ => {
+                    id = device.mirror.new_id().expect("an id is reserved");
+                    let node = Box::new(NewNode {
+                        id,
+                        kind: NodeKind::File,
+                        mode: 0o644,
+                        uid: 1,
+                        gid: 2,
+                        content: NodeContent::File(ManifestRoot::default()),
+                        mtime: None,
+                        draft: way == "draft",
+                    });
+                    Op::Create { parent, name, node }
+                }
+            };
+            let at = Timestamp(device.clock.fetch_add(1, Ordering::Relaxed));
+            let commit = Commit::new(at, vec![Op::not_a_save(id), op], Durability::Process);
+            device.mirror.commit(commit).expect("the name is free");
+
+            world.run("write a.txt");
+            assert_eq!(world.name_of(document), None, "{way}, online: {is_online}");
+        }
+    }
+}
+
 #[test]
 fn only_a_save_passes_a_document_on() {
     let saves = SAVES
