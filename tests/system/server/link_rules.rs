@@ -264,6 +264,145 @@ fn guests_uploads_need_no_confirmation_once_they_are_deleted_or_revealed() {
     server.stop();
 }
 
+/// Crosses what a member does after a guest has uploaded `d/inbox/scan` with whether a link then
+/// shows the file. `share` never confirms anything, and `=> PATH` is the file's last place.
+#[test]
+fn only_a_members_choice_puts_a_guests_upload_behind_a_link() {
+    const ROWS: [(&str, bool); 11] = [
+        (
+            "mv home/d/inbox home/inbox; share home/d; rollback d => home/d/inbox",
+            false,
+        ),
+        (
+            "rm home/d/inbox/scan; share home/d; restore d/inbox/scan => home/d/inbox",
+            false,
+        ),
+        (
+            "rm home/d/inbox; share home/d; restore d/inbox => home/d/inbox",
+            false,
+        ),
+        (
+            "mv home/d/inbox/scan home/scan; share home/d; rollback d => home/d/inbox",
+            false,
+        ),
+        (
+            "share home/e; mv home/d/inbox home/e/inbox => home/e/inbox",
+            false,
+        ),
+        (
+            "share private/e; mv home/d/inbox private/e/inbox => private/e/inbox",
+            false,
+        ),
+        (
+            "share home/e; mv home/d/inbox/scan home/e/scan => home/e",
+            true,
+        ),
+        (
+            "share private/e; mv home/d/inbox/scan private/e/scan => private/e",
+            true,
+        ),
+        (
+            "share home/e; cp home/d/inbox/scan home/e/scan => home/e",
+            true,
+        ),
+        (
+            "share home/e; mv home/d/inbox home/e/in; mv home/e/in/scan home/e/scan => home/e",
+            true,
+        ),
+        (
+            "share home/e; mv home/d/inbox home/e/inbox; reveal e => home/e/inbox",
+            true,
+        ),
+    ];
+
+    for (row, is_shown) in ROWS {
+        let env = TestEnv::new();
+        let server = start(&env);
+        let mut owner = server.client();
+        for project in ["home", "private"] {
+            owner.ok("MKCOL", &format!("/dav/{project}/e/"), &[], b"");
+        }
+        receive(&server, "upload", "scan");
+        let received_at = Timestamp::now().to_string();
+
+        let (script, place) = row.split_once(" => ").expect("the row has a place");
+        let mut link = String::new();
+        for step in script.split("; ") {
+            match step.split(' ').collect::<Vec<_>>()[..] {
+                ["share", folder] => (_, link) = share(&env, &[folder]),
+                ["reveal", path] => {
+                    create(&server, &json!({ "path": path, "reveal_uploads": true }));
+                }
+                ["rm", path] => {
+                    owner.ok("DELETE", &format!("/dav/{path}"), &[], b"");
+                }
+                ["cp", from, to] => {
+                    let headers = [("Destination", &*format!("/dav/{to}"))];
+                    owner.ok("COPY", &format!("/dav/{from}"), &headers, b"");
+                }
+                ["mv", from, to] => {
+                    if to.ends_with("/e/scan") {
+                        assert_eq!(exposing_links(&server, from, to), 1, "{row}");
+                    }
+                    rename(&server, from, to);
+                }
+                ["restore", path] => {
+                    env.run(&["restore", &format!("home/{path}")], TIMEOUT_SECS)
+                        .ok();
+                }
+                ["rollback", path] => {
+                    let path = format!("home/{path}");
+                    env.run(&["restore", &path, "--at", &received_at], TIMEOUT_SECS)
+                        .ok();
+                }
+                _ => panic!("unknown step {step}"),
+            }
+        }
+
+        owner.ok("GET", &format!("/dav/{place}/scan"), &[], b"");
+        let (project, folder) = place.split_once('/').expect("there is a project");
+        let below = folder.split_once('/').map_or("", |(_, below)| below);
+        let url = format!("{link}/{below}/scan").replace("//", "/");
+        assert_eq!(get(&server, &url, &[]).status == 200, is_shown, "{row}");
+        let entries = format!("/api/guest/{}/entries?path={below}", &link[3..]);
+        for url in [entries, format!("{link}/?zip")] {
+            let body = get(&server, &url, &[]).body;
+            assert_eq!(
+                String::from_utf8_lossy(&body).contains("scan"),
+                is_shown,
+                "{row}"
+            );
+        }
+        let url = format!("/api/projects/{project}/readers?path={folder}/scan");
+        let readers = owner.ok("GET", &url, &[], b"").json();
+        assert_eq!(readers["members_only"], !is_shown, "{row}");
+        server.stop();
+    }
+}
+
+/// Returns the number of links that the warning before a move names.
+fn exposing_links(server: &Server, from: &str, to: &str) -> Value {
+    let (project, path) = from.split_once('/').expect("there is a project");
+    let (to_project, to) = to.split_once('/').expect("there is a project");
+    let (to_folder, _) = to.rsplit_once('/').expect("there is a folder");
+    let request = json!({ "paths": [path], "to_project": to_project, "to_folder": to_folder });
+    let line = format!("POST /api/projects/{project}/move-preview");
+    send(&mut server.client(), &line, &[], &request).json()["exposing_links"].clone()
+}
+
+#[test]
+fn a_link_shows_the_uploads_that_arrive_behind_it() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let (_, link) = share(&env, &["home/d"]);
+    receive(&server, "upload", "scan");
+    assert_eq!(
+        get(&server, &format!("{link}/inbox/scan"), &[]).body,
+        b"scan"
+    );
+    server.stop();
+}
+
 #[test]
 fn a_used_up_link_finishes_its_download_but_does_not_repeat_it() {
     let env = TestEnv::new();
@@ -279,7 +418,9 @@ fn a_used_up_link_finishes_its_download_but_does_not_repeat_it() {
 
     assert_eq!(get(&server, &file, &[]).status, 404);
     assert_eq!(status("bytes=0-"), 404);
+    assert_eq!(status("bytes=1-"), 404);
     assert_eq!(status("bytes=7-"), 206, "the last bytes may have got lost");
+    assert_eq!(status("bytes=4-6"), 404, "parts do not add up to the file");
     for name in ["tax", "missing"] {
         let problem = get(&server, &format!("{link}/{name}"), &[PROBLEM]).json();
         assert_eq!(problem["code"], "link-expired", "{name}");

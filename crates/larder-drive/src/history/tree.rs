@@ -365,6 +365,11 @@ impl<'a> TreeRestore<'a> {
             (state.uid, state.gid)
         };
 
+        if self.is_in_place && state.is_file() {
+            self.history
+                .commits
+                .before_restored_copy(state, id, parent)?;
+        }
         self.offer_document(state, id, &(parent, name.clone()))?;
         let node = NewNode {
             id,

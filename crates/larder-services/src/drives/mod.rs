@@ -76,7 +76,7 @@ impl Drives {
             file_observer: OnceLock::new(),
             old_trash_arrivals: Notify::new(),
         });
-        drives.attach_forwarding_probe(&deps.home);
+        drives.attach_restore_hooks(&deps.home);
         drives
     }
 
@@ -129,7 +129,7 @@ impl Drives {
 
         self.apply_settings(&drive, &project);
         self.attach_observers(number, &drive);
-        self.attach_forwarding_probe(&drive);
+        self.attach_restore_hooks(&drive);
         if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
@@ -178,13 +178,24 @@ impl Drives {
         }
     }
 
-    fn attach_forwarding_probe(&self, drive: &Drive) {
+    fn attach_restore_hooks(&self, drive: &Drive) {
         let drives = self.this.clone();
         let probe = move |user: &str, forwarding: &Forwarding| match drives.upgrade() {
             Some(drives) => drives.can_follow(user, *forwarding),
             None => Ok(true),
         };
         drive.commits().set_forwarding_probe(Box::new(probe));
+
+        let drives = self.this.clone();
+        drive.commits().set_restore_hook(Box::new(
+            move |catalog, state, copy, folder| match drives.upgrade() {
+                Some(drives) => drives
+                    .records
+                    .with_catalog(catalog)
+                    .hide_restored_copy(state.id, copy, folder),
+                None => Ok(()),
+            },
+        ));
     }
 
     /// Returns true if `user` can edit moved files at their address, or wherever they went from

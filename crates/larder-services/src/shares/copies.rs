@@ -17,8 +17,8 @@ use crate::records::{
     SharedCopy, Stored, UnknownFields, Versioned,
 };
 use larder_core::{DrivePath, Error, Node, NodeId, ProjectNumber, Result, existing, stop};
-use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree};
-use larder_store::catalog::entries;
+use larder_drive::{HiddenFiles, desktop_trash, is_in_tree};
+use larder_store::catalog::{PAGE_SIZE, entries};
 use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Durability};
 use std::collections::hash_map::Entry;
@@ -255,22 +255,18 @@ impl SharedCopies {
         Ok(is_unedited.then_some(id))
     }
 
-    /// Returns the drive of a link's project as the link's guests see it, for a single request.
-    pub(super) fn without_withdrawn(
-        &self,
-        link: &ShareLink,
-        drive: &Arc<Drive>,
-    ) -> Result<Arc<Drive>> {
+    /// Returns the copies that are withdrawn from a link, or `None` if its project has no copies.
+    pub(super) fn withdrawn_from(&self, link: &ShareLink) -> Result<Option<WithdrawnCopies>> {
         let range = SharedCopy::project_range(link.project);
         let first = self.records.first_page::<SharedCopy>(BY_KEY, range, 1)?;
         if first.is_empty() {
-            return Ok(drive.clone());
+            return Ok(None);
         }
-        Ok(drive.hiding(Arc::new(WithdrawnCopies {
+        Ok(Some(WithdrawnCopies {
             copies: self.clone(),
             project: link.project,
             creator: link.creator.clone(),
-        })))
+        }))
     }
 
     /// Returns how many files below `folder` are withdrawn from `link`.
@@ -450,7 +446,7 @@ impl PlacedCopies {
 }
 
 /// The copies that are withdrawn from one link, for a single request.
-struct WithdrawnCopies {
+pub(super) struct WithdrawnCopies {
     copies: SharedCopies,
     project: ProjectNumber,
     creator: String,
@@ -460,8 +456,20 @@ impl HiddenFiles for WithdrawnCopies {
     fn may_hide_in(&self, folder: NodeId) -> Result<bool> {
         let drive = self.copies.drives.open(self.project)?;
         let catalog = drive.catalog();
-        for copy in self.copies.all_in(self.project)? {
+        let range = SharedCopy::project_range(self.project);
+        let mut unread_entries = entries(catalog, folder);
+        for copy in self
+            .copies
+            .records
+            .scan::<SharedCopy>(BY_KEY, range, PAGE_SIZE)
+        {
             stop::check()?;
+            // Reading a folder in full is cheaper than reading more copies than it has entries.
+            if unread_entries.next().is_none() {
+                return Ok(true);
+            }
+
+            let copy = copy?.record;
             // The first node of a document may remain as an editor's backup.
             let current = documents::current_node(catalog, copy.document)?;
             let backup = (current != copy.document).then_some(copy.document);

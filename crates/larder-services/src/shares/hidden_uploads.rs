@@ -3,8 +3,12 @@
 //!
 //! Each such file has a record, which outlives the upload link and follows the file through saves
 //! and moves. The record is removed once a user reveals the file, or the file leaves the history.
+//!
+//! A link can also come to reach such a file without a question, for example when the file is
+//! restored, or its folder is moved. Links to folders therefore leave the file out for as long as it
+//! is in the folder that received it. A member who moves or copies it elsewhere has chosen to.
 
-use super::{ShareLinks, track};
+use super::{ShareLinks, track, with_folders_above};
 use crate::records::{
     BY_KEY, HiddenUpload, Precondition, REMOVAL_BATCH_SIZE, RecordChanges, Records, ShareLink,
     Stored, Versioned, project_range,
@@ -12,8 +16,8 @@ use crate::records::{
 use larder_core::{
     DrivePath, Error, ErrorCode, ErrorParams, Node, NodeId, ProjectNumber, Result, existing, stop,
 };
-use larder_drive::{Drive, desktop_trash, is_in_tree, is_within};
-use larder_store::catalog::{MAX_RECORDS_PER_PAGE, entries};
+use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree, is_within};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange, entries};
 use larder_store::kv_catalog::documents;
 use larder_store::{Durability, Op};
 
@@ -73,11 +77,34 @@ impl ShareLinks {
         Ok(())
     }
 
+    /// Returns the uploads that links to folders leave out, or `None` if the project has none.
+    pub(crate) fn withheld_uploads(&self, drive: &Drive) -> Result<Option<WithheldUploads>> {
+        let uploads = WithheldUploads(self.records.with_catalog(drive.shared_catalog()));
+        Ok(uploads.has_inbox(HiddenUpload::range())?.then_some(uploads))
+    }
+
+    /// Returns the [`HiddenUpload::inbox`] of a file that arrives in `folder` now. Whoever receives
+    /// files in a folder that a link shows has chosen to show them.
+    pub(super) fn inbox(
+        &self,
+        project: ProjectNumber,
+        drive: &Drive,
+        folder: NodeId,
+    ) -> Result<Option<NodeId>> {
+        let above = with_folders_above(drive.catalog(), folder)?;
+        for link in self.active_in(project)? {
+            if link.kind.allows_read() && above.contains(&link.current_node(drive.catalog())?) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(folder))
+    }
+
     /// Returns the operations that mark the new file `node` as a hidden upload.
-    pub(super) fn hide_upload_ops(&self, node: NodeId) -> Vec<Op> {
+    pub(super) fn hide_upload_ops(&self, node: NodeId, inbox: Option<NodeId>) -> Vec<Op> {
         // The document ID of a new file is its node ID.
         let mut changes = RecordChanges::default();
-        changes.put(&HiddenUpload::new(node), Precondition::Any);
+        changes.put(&HiddenUpload::new(node, inbox), Precondition::Any);
         let (_no_preconditions, ops) = self.records.commit_parts(changes);
         ops
     }
@@ -93,9 +120,14 @@ impl ShareLinks {
         let (from, to) = (self.drives.open(from)?, self.drives.open(to)?);
         let records = self.records.with_catalog(from.shared_catalog());
         for upload in hidden_uploads(&records) {
-            let file = documents::current_node(from.catalog(), upload?.record.document)?;
+            let upload = upload?.record;
+            let file = documents::current_node(from.catalog(), upload.document)?;
             if let Some(moved) = find_copy(file)? {
-                self.hide_upload(&to, moved.id)?;
+                let inbox = match upload.inbox {
+                    Some(inbox) => find_copy(inbox)?,
+                    None => None,
+                };
+                self.hide_upload(&to, moved.id, inbox.map(|inbox| inbox.id))?;
             }
         }
         Ok(())
@@ -121,23 +153,49 @@ impl ShareLinks {
                 continue;
             }
 
+            let inbox = self.inbox(project, drive, folder)?;
             for entry in entries(catalog, folder) {
                 stop::check()?;
                 let node = entry?.node;
                 if node.is_file() && node.btime >= link.created_at {
-                    self.hide_upload(drive, node.id)?;
+                    self.hide_upload(drive, node.id, inbox)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn hide_upload(&self, drive: &Drive, file: NodeId) -> Result<()> {
+    fn hide_upload(&self, drive: &Drive, file: NodeId, inbox: Option<NodeId>) -> Result<()> {
+        let upload = HiddenUpload::new(track(drive, file)?, inbox);
         let mut changes = RecordChanges::default();
-        changes.put(&HiddenUpload::new(track(drive, file)?), Precondition::Any);
+        changes.put(&upload, Precondition::Any);
         self.records
             .with_catalog(drive.shared_catalog())
             .commit_with(changes, Durability::Process)
+    }
+}
+
+/// The hidden uploads of a project that are still in the folders that received them.
+pub(crate) struct WithheldUploads(Records);
+
+impl WithheldUploads {
+    fn has_inbox(&self, range: RecordRange) -> Result<bool> {
+        let index = Some(HiddenUpload::BY_INBOX);
+        Ok(!self
+            .0
+            .first_page::<HiddenUpload>(index, range, 1)?
+            .is_empty())
+    }
+}
+
+impl HiddenFiles for WithheldUploads {
+    fn may_hide_in(&self, folder: NodeId) -> Result<bool> {
+        self.has_inbox(RecordRange::StartsWith(HiddenUpload::key_for(folder)))
+    }
+
+    fn hides(&self, file: &Node) -> Result<bool> {
+        let upload = self.0.hidden_upload(file.id)?;
+        Ok(upload.is_some_and(|upload| upload.inbox == Some(file.parent)))
     }
 }
 

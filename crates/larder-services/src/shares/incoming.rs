@@ -121,6 +121,12 @@ impl ShareLinks {
         let drive = self.drives.open(link.project)?;
         let records = self.records.with_catalog(drive.shared_catalog());
 
+        let inbox = if link.kind.allows_read() {
+            None
+        } else {
+            self.inbox(link.project, &drive, target.parent)?
+        };
+
         // One file at a time: concurrent commits would conflict on the counter.
         let _lock = self.upload_locks.lock(&link.id)?;
         let counter = records.guard(&file_counter(link))?;
@@ -149,7 +155,7 @@ impl ShareLinks {
         let name = content.publish_with_unique_name(actor, target, |node| {
             let mut ops = [ops.clone(), extra_ops(node)].concat();
             if !link.kind.allows_read() {
-                ops.extend(self.hide_upload_ops(node));
+                ops.extend(self.hide_upload_ops(node, inbox));
                 hidden_file.set(Some(node));
             }
             ops

@@ -198,7 +198,7 @@ impl ShareLinks {
             None
         };
 
-        let shown = self.copies.without_withdrawn(&link, &drive)?;
+        let shown = self.as_shown(&link, &drive)?;
         let inactive =
             path.is_none() || existing(shown.path_of(id))?.is_none() || !self.is_active(&link)?;
         let withdrawn = self.copies.count_withdrawn(&link, id, places)?;

@@ -10,15 +10,16 @@ use crate::records::{
 };
 use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
-use larder_drive::{Drive, desktop_trash, is_in_tree, is_purged};
+use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree, is_purged};
 use larder_store::Durability;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The target of a share link.
 pub struct ShareTarget {
-    /// The project's drive without desktop trashes and withdrawn photos, for a single request.
-    /// Reading offloaded files counts against the link's limit on downloads from the backup.
+    /// The project's drive without desktop trashes, withdrawn photos and withheld uploads, for a
+    /// single request. Reading offloaded files counts against the link's limit on downloads from the
+    /// backup.
     pub drive: Arc<Drive>,
     /// The project's [`id_offset`].
     pub id_offset: u64,
@@ -29,6 +30,23 @@ pub struct ShareTarget {
     /// How many more bytes visitors can upload. It is 0 once the link has reached one of its upload
     /// limits.
     pub upload_bytes_left: u64,
+}
+
+/// Hides the files that any of its parts hides.
+struct HiddenByAny(Vec<Box<dyn HiddenFiles>>);
+
+impl HiddenFiles for HiddenByAny {
+    fn may_hide_in(&self, folder: NodeId) -> Result<bool> {
+        self.0
+            .iter()
+            .try_fold(false, |found, part| Ok(found || part.may_hide_in(folder)?))
+    }
+
+    fn hides(&self, file: &Node) -> Result<bool> {
+        self.0
+            .iter()
+            .try_fold(false, |found, part| Ok(found || part.hides(file)?))
+    }
 }
 
 impl ShareLinks {
@@ -50,8 +68,26 @@ impl ShareLinks {
     /// `NotFound` if the target was deleted or is in a desktop's trash; store errors.
     pub fn open(&self, link: &ShareLink) -> Result<ShareTarget> {
         let drive = self.drives.open(link.project)?;
-        let shown = self.copies.without_withdrawn(link, &drive)?;
-        self.open_in(link, &shown)
+        self.open_in(link, &*self.as_shown(link, &drive)?)
+    }
+
+    /// Returns the drive of a link's project as the link's guests see it, for a single request.
+    pub(super) fn as_shown(&self, link: &ShareLink, drive: &Arc<Drive>) -> Result<Arc<Drive>> {
+        let mut hidden: Vec<Box<dyn HiddenFiles>> = Vec::new();
+        if let Some(copies) = self.copies.withdrawn_from(link)? {
+            hidden.push(Box::new(copies));
+        }
+        if let Some(uploads) = self.withheld_uploads(drive)?
+            && let Some(target) = existing(drive.node(link.current_node(drive.catalog())?))?
+            && target.is_folder()
+        {
+            hidden.push(Box::new(uploads));
+        }
+
+        if hidden.is_empty() {
+            return Ok(drive.clone());
+        }
+        Ok(drive.hiding(Arc::new(HiddenByAny(hidden))))
     }
 
     fn open_in(&self, link: &ShareLink, drive: &Drive) -> Result<ShareTarget> {
@@ -103,7 +139,7 @@ impl ShareLinks {
     }
 
     /// Returns the target of a link, if the link still accepts uploads. Its drive must not serve
-    /// files: it shows withdrawn photos, so that uploads avoid their names.
+    /// files: it shows the files that guests must not see, so that uploads avoid their names.
     ///
     /// # Errors
     /// `NotFound` if it does not; errors from [`ShareLinks::open`].
