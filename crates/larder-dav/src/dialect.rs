@@ -5,8 +5,8 @@
 //! which also changes on a rename and would make clients download the file again. A folder's tag
 //! changes when anything below it changes. Source: nextcloud/desktop, `discovery.cpp`.
 
-use crate::DavMover;
 use crate::conditions;
+use crate::{DavLinks, DavMover};
 use crate::{DavService, DavSettings, Service};
 use http::header::{self, HeaderMap, HeaderValue};
 use larder_core::{Node, NodeId, Result, Role, hex};
@@ -121,6 +121,14 @@ impl DavService {
     pub fn with_mover(&self, mover: Arc<dyn DavMover>) -> Self {
         self.with_settings(DavSettings {
             mover: Some(mover),
+            ..DavSettings::clone(&self.0.settings)
+        })
+    }
+
+    /// Returns this service with the means to mark shared items for Nextcloud clients.
+    pub fn with_links(&self, links: Arc<dyn DavLinks>) -> Self {
+        self.with_settings(DavSettings {
+            links: Some(links),
             ..DavSettings::clone(&self.0.settings)
         })
     }

@@ -91,7 +91,7 @@ use history::restore_point;
 use http::{Request, Response, StatusCode, request};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use larder_core::{AccountCheck, Name, NodeId, Role};
+use larder_core::{AccountCheck, Name, Node, NodeId, ProjectNumber, Role};
 use larder_drive::{Actor, Audience, Drive, MoveRequest};
 use larder_http::{BODY_WRITER_BYTES, FairPool, MemoryBudget};
 use larder_thumbnails::Thumbnails;
@@ -148,6 +148,17 @@ pub struct DavSettings {
     /// Moves files from the project of a request to the project of its Destination header. Without
     /// it, such a MOVE is rejected like one to another server.
     pub mover: Option<Arc<dyn DavMover>>,
+    /// Tells which items Nextcloud clients should mark as shared.
+    pub links: Option<Arc<dyn DavLinks>>,
+}
+
+/// Returns true if a share link reaches a node.
+pub type LinkTest = Box<dyn FnMut(&Node) -> larder_core::Result<bool> + Send + Sync>;
+
+/// Knows the share links of all projects.
+pub trait DavLinks: std::fmt::Debug + Send + Sync {
+    /// Reads the links that reach into a project, for one listing.
+    fn link_test(&self, project: ProjectNumber) -> larder_core::Result<LinkTest>;
 }
 
 /// Moves files between the two projects of one request.
@@ -165,6 +176,7 @@ impl DavSettings {
             base_path: String::new(),
             projects: vec![DavProject {
                 name,
+                number: ProjectNumber::HOME,
                 role: Role::Owner,
                 id_offset: 0,
                 audience: Audience::Member,
@@ -179,6 +191,7 @@ impl DavSettings {
             checksums: Arc::default(),
             folder_sizes: Arc::default(),
             mover: None,
+            links: None,
         }
     }
 }

@@ -30,7 +30,7 @@ impl ShareKind {
 }
 
 /// A share link.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct Share {
     /// The share link ID: 16 hexadecimal digits.
     pub id: String,

@@ -5,8 +5,8 @@ use super::auth::selective_sync::SelectiveSyncCache;
 use larder_api_common::Api;
 use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role, existing};
 use larder_dav::{
-    DavMover, DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User,
-    node_from_file_id, other_normalizations,
+    DavLinks, DavMover, DavService, HistoryTarget, LinkTest, ProjectView, RequestScope,
+    RequestedProjects, User, node_from_file_id, other_normalizations,
 };
 use larder_drive::{Actor, Drive, MoveRequest};
 use larder_services::{Caller, HOME, Mover, ProjectAction, ProjectHandle, Scopes, Services};
@@ -64,6 +64,21 @@ impl DavMover for RequestMover {
     }
 }
 
+/// Tells WebDAV listings which items are shared.
+struct ServerLinks(Arc<Services>);
+
+impl std::fmt::Debug for ServerLinks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ServerLinks")
+    }
+}
+
+impl DavLinks for ServerLinks {
+    fn link_test(&self, project: ProjectNumber) -> Result<LinkTest> {
+        Ok(Box::new(self.0.readers().link_test(project)?))
+    }
+}
+
 impl DavProjects {
     /// Serves the projects that `api` opens. `home_service` is the service for the server's first
     /// project.
@@ -73,6 +88,7 @@ impl DavProjects {
         home_service: DavService,
         fingerprint: String,
     ) -> Self {
+        let home_service = home_service.with_links(Arc::new(ServerLinks(services.clone())));
         let no_project_service = home_service.with_projects(Vec::new());
         Self {
             services,
@@ -390,6 +406,7 @@ fn dav_user(caller: &Caller, role: Role) -> User {
 fn view_of(project: &ProjectHandle, name: Name, drive: Arc<Drive>) -> ProjectView {
     ProjectView {
         name,
+        number: project.number,
         drive,
         role: project.role,
         id_offset: id_offset(project),

@@ -320,3 +320,65 @@ fn a_link_to_a_withdrawn_copy_is_refused() {
     assert_eq!(fixture.share("kept.jpg").json()["inactive"], false);
     fixture.server.stop();
 }
+
+#[test]
+fn nextcloud_apps_see_every_link_that_reaches_a_file() {
+    let mut fixture = Fixture::new();
+    let anna = &mut fixture.anna;
+    anna.ok("MKCOL", "/dav/home/open/", &[], b"");
+    for path in ["open/d.jpg", "trip/unshared.jpg"] {
+        anna.ok("PUT", &format!("/dav/home/{path}"), &[], b"photo");
+    }
+    let mut admin = fixture.server.client();
+    post(
+        &mut admin,
+        "/api/projects/home/shares",
+        &json!({ "path": "open" }),
+    );
+
+    let mut shares = |query: &str| {
+        let url = format!("/ocs/v2.php/apps/files_sharing/api/v1/shares?format=json&{query}");
+        let response = admin
+            .ok("GET", &url, &[("OCS-APIRequest", "true")], b"")
+            .json();
+        let links = response["ocs"]["data"].as_array().expect("it is a list");
+        let summary = |link: &Value| json!([link["path"], link["url"].is_string()]);
+        Value::from_iter(links.iter().map(summary))
+    };
+    for (query, expected) in [
+        (
+            "path=/home/trip/b.jpg",
+            json!([["/home/trip/b.jpg", false]]),
+        ),
+        (
+            "path=/home/trip&subfiles=true",
+            json!([["/home/trip/b.jpg", false]]),
+        ),
+        ("path=/home/open", json!([["/home/open", true]])),
+        (
+            "path=/home/open/d.jpg",
+            json!([["/home/open/d.jpg", false]]),
+        ),
+        ("path=/home/trip/unshared.jpg", json!([])),
+        ("path=/home/missing", json!([])),
+    ] {
+        assert_eq!(shares(query), expected, "{query}");
+    }
+
+    let request = br#"<propfind xmlns="DAV:"><prop>
+        <share-types xmlns="http://owncloud.org/ns"/></prop></propfind>"#;
+    for (folder, expected) in [
+        ("", &["home/c.jpg", "home/open/"][..]),
+        ("trip", &["home/trip/b.jpg"]),
+        ("open", &["home/open/", "home/open/d.jpg"]),
+    ] {
+        let url = format!("/remote.php/webdav/home/{folder}");
+        let listing = anna.ok("PROPFIND", &url, &[("Depth", "1")], request).text();
+        let marked: Vec<&str> = listing
+            .split("<d:href>/remote.php/webdav/")
+            .filter(|response| response.contains("<oc:share-type>3</oc:share-type>"))
+            .filter_map(|response| response.split('<').next())
+            .collect();
+        assert_eq!(marked, expected, "{listing}");
+    }
+}

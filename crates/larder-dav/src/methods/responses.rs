@@ -3,7 +3,6 @@
 //! A batch can end in the middle of a resource. Memory use therefore does not depend on how many
 //! properties or locks a node has.
 
-use crate::Service;
 use crate::call::DavCall;
 use crate::date;
 use crate::dead_properties;
@@ -15,6 +14,7 @@ use crate::methods::props::{ALLPROP_QUOTA, LiveProp, PropContext, ResidencyWrite
 use crate::walk::{BATCH_BYTES, BATCH_CAPACITY_BYTES};
 use crate::xml_names::{PropName, Tag};
 use crate::xml_writer::XmlWriter;
+use crate::{LinkTest, Service};
 use bytes::Bytes;
 use larder_core::{Name, Node, Result, Role};
 use larder_drive::{Audience, Usage};
@@ -79,6 +79,8 @@ pub(crate) struct ResponseWriter {
     is_for_desktop: bool,
     /// The usage of the drive, once a property needs it.
     usage: Option<Usage>,
+    /// The links of the project, once a property needs them.
+    link_test: Option<LinkTest>,
     out: XmlWriter,
     entry: Option<Entry>,
     /// The href of the current entry.
@@ -163,6 +165,7 @@ impl ResponseWriter {
             may_write: call.role() != Role::Viewer,
             is_for_desktop: call.is_from_desktop(),
             usage: None,
+            link_test: None,
             out,
             entry: None,
             href: Vec::new(),
@@ -177,6 +180,7 @@ impl ResponseWriter {
         self.service = service;
         self.may_write = role != Role::Viewer;
         self.usage = None;
+        self.link_test = None;
     }
 
     /// Returns true if the client is able to request a file or folder with this name. Desktop
@@ -372,6 +376,15 @@ impl ResponseWriter {
                     .write(*live, &self.service.drive, &entry.node, &mut self.out)?;
                 Ok(true)
             }
+            PropItem::Live(live @ LiveProp::ShareTypes)
+                if !requested.names_only && self.is_linked(entry)? =>
+            {
+                self.open_ok_propstat(entry);
+                self.out.open(live.tag());
+                self.out.element("O:share-type", nextcloud::LINK_SHARE_TYPE);
+                self.out.close();
+                Ok(true)
+            }
             PropItem::Live(live) => {
                 if !requested.names_only
                     && let Some(text) =
@@ -406,6 +419,25 @@ impl ResponseWriter {
                 }
                 Ok(true)
             }
+        }
+    }
+
+    /// Returns true if a Nextcloud client should mark `entry` as shared.
+    fn is_linked(&mut self, entry: &Entry) -> Result<bool> {
+        let settings = &self.service.settings;
+        let is_current_item = entry.list_kind.is_none() && self.service.history().is_none();
+        if self.link_test.is_none()
+            && is_current_item
+            && self.service.is_nextcloud()
+            && let Some(links) = &settings.links
+            && let Some(project) = settings.projects.get(self.service.project)
+        {
+            self.link_test = Some(links.link_test(project.number)?);
+        }
+
+        match &mut self.link_test {
+            Some(test) if is_current_item => test(&entry.node),
+            _ => Ok(false),
         }
     }
 

@@ -25,8 +25,8 @@ use crate::{DavSettings, Service};
 use http::Uri;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Role, percent,
-    stop,
+    DrivePath, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, ProjectNumber, Result,
+    Role, percent, stop,
 };
 use larder_drive::{Audience, Drive, is_within};
 
@@ -42,6 +42,8 @@ pub(crate) const MAX_SYMLINK_COMPONENTS: usize = MAX_PATH_DEPTH;
 pub struct DavProject {
     /// The name in URLs.
     pub name: Name,
+    /// The project's number on the server.
+    pub number: ProjectNumber,
     /// The highest role that a user can have in this project.
     pub role: Role,
     /// The offset added to this project's node IDs to make them unique across projects.
@@ -441,6 +443,7 @@ mod tests {
         let name = Name::new("home").expect("the name is valid");
         vec![DavProject {
             name,
+            number: ProjectNumber::HOME,
             role: Role::Owner,
             id_offset: 0,
             audience: Audience::Member,

@@ -2,7 +2,7 @@
 
 use super::DavProject;
 use crate::{DavService, DavSettings, Service};
-use larder_core::{Name, NodeId, Role};
+use larder_core::{Name, NodeId, ProjectNumber, Role};
 use larder_drive::{Audience, Drive, DriveDeps};
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub struct ProjectView {
     /// The name in URLs.
     pub name: Name,
+    /// The project's number on the server.
+    pub number: ProjectNumber,
     /// The project's files, or the subset that the user can see.
     pub drive: Arc<Drive>,
     /// The user's role in the project.
@@ -43,6 +45,7 @@ impl DavService {
             .into_iter()
             .map(|view| DavProject {
                 name: view.name,
+                number: view.number,
                 role: view.role,
                 id_offset: view.id_offset,
                 audience: view.audience,

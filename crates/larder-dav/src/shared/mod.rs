@@ -22,7 +22,7 @@ use crate::xml_writer::escape;
 use crate::{DavSettings, RESPONSE_BYTES, Service, User};
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode, Uri, request};
-use larder_core::{AccountCheck, DrivePath, Error, Name, Node, Role, percent};
+use larder_core::{AccountCheck, DrivePath, Error, Name, Node, ProjectNumber, Role, percent};
 use larder_drive::{Audience, AvailabilityEstimator, Drive};
 use larder_http::pages::PageKind;
 use larder_http::{FairPool, UserQueue};
@@ -232,6 +232,8 @@ impl ShareService {
         // The link acts as a read-only project, whose name is the secret.
         let projects = vec![DavProject {
             name: secret,
+            // Only Nextcloud's dialect uses the number.
+            number: ProjectNumber::HOME,
             role: Role::Viewer,
             id_offset,
             audience: Audience::Member,

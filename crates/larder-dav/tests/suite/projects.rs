@@ -53,6 +53,7 @@ impl World {
             let name = Name::new(name).expect("the name is valid");
             ProjectView {
                 name,
+                number: ProjectNumber::HOME,
                 drive: drive.clone(),
                 role,
                 id_offset: 0,

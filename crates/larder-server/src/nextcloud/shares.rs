@@ -7,9 +7,9 @@
 
 use super::auto_upload;
 use super::params::Params;
-use larder_core::{DrivePath, Error, Name, Result, Timestamp};
-use larder_rest_proto::{Share, time};
-use larder_services::{Caller, NewShare, Services, ShareKind, ShareUpdate, retry};
+use larder_core::{DrivePath, Error, Name, Result, Timestamp, existing};
+use larder_rest_proto::{Reach, Share, time};
+use larder_services::{Caller, NewShare, ProjectAction, Services, ShareKind, ShareUpdate, retry};
 use serde_json::{Value, json};
 
 /// The path of the share API.
@@ -44,6 +44,8 @@ pub(crate) struct ShareCall {
 struct LinkWithPath {
     share: Share,
     full_path: DrivePath,
+    /// [`Reach::Item`], unless the link's target is something other than the item at the path.
+    reach: Reach,
 }
 
 impl ShareCall {
@@ -82,13 +84,21 @@ impl ShareCall {
             return Ok(json!([]));
         }
 
-        let links = own_links(services, caller)?;
         let Some(requested) = self.params.text("path").map(DrivePath::parse).transpose()? else {
+            let links = own_links(services, caller)?;
             return Ok(links.iter().map(|link| self.to_json(link)).collect());
         };
 
         let stored = self.stored_path(services, caller, &requested)?;
         let lists_children = self.params.is_set("subfiles");
+        let mut links = reaching_links(services, caller, &stored)?;
+        if stored.names().is_empty() && lists_children {
+            for project in services.access().visible_projects(caller)?.iter() {
+                let top = DrivePath::from(vec![project.name.clone()]);
+                links.extend(reaching_links(services, caller, &top)?);
+            }
+        }
+
         let mut listed = Vec::new();
         for mut link in links {
             let is_wanted = if lists_children {
@@ -153,6 +163,7 @@ impl ShareCall {
         Ok(self.to_json(&LinkWithPath {
             share: services.shares().describe(caller, link)?,
             full_path,
+            reach: Reach::Item,
         }))
     }
 
@@ -214,7 +225,12 @@ impl ShareCall {
         Ok(links.remove(0))
     }
 
-    fn to_json(&self, LinkWithPath { share, full_path }: &LinkWithPath) -> Value {
+    fn to_json(&self, listed: &LinkWithPath) -> Value {
+        let LinkWithPath {
+            share,
+            full_path,
+            reach,
+        } = listed;
         let Share {
             kind,
             by,
@@ -222,7 +238,14 @@ impl ShareCall {
             link,
             ..
         } = share;
-        let secret = link.as_ref().and_then(|link| link.rsplit('/').next());
+        // Apps offer a URL as the link to this item, so withhold a URL that opens more than that.
+        let (link, label) = match reach {
+            Reach::Above => (None, "Link to a folder above"),
+            Reach::Copy => (None, "Link to a selection of photos"),
+            _ if link.is_none() => (None, "Created elsewhere"),
+            _ => (link.as_ref(), ""),
+        };
+        let secret = link.and_then(|link| link.rsplit('/').next());
         let mut permissions = 0;
         if kind.allows_read() {
             permissions |= READ;
@@ -256,7 +279,7 @@ impl ShareCall {
             "share_with": password,
             "token": secret,
             "url": secret.map(|secret| format!("{}/s/{secret}", self.server_url)),
-            "label": if secret.is_some() { "" } else { "Created elsewhere" },
+            "label": label,
             "note": "",
             "hide_download": 0,
         })
@@ -290,6 +313,63 @@ fn without_repeated(mut update: ShareUpdate, share: &Share) -> ShareUpdate {
     update
 }
 
+/// Returns the links of all members that reach the item at `full_path` or something in it, each with
+/// the path of the item that it reaches. A link to copies appears once for each original.
+fn reaching_links(
+    services: &Services,
+    caller: &Caller,
+    full_path: &DrivePath,
+) -> Result<Vec<LinkWithPath>> {
+    let Some((name, names)) = full_path.names().split_first() else {
+        return Ok(Vec::new());
+    };
+    let opened =
+        services
+            .access()
+            .open_project(caller, &name.to_string_lossy(), ProjectAction::Read);
+    let Some(project) = existing(opened)? else {
+        return Ok(Vec::new());
+    };
+    let path = DrivePath::from(names.to_vec());
+    let Some(node) = existing(project.drive.resolve(&path))? else {
+        return Ok(Vec::new());
+    };
+
+    let readers = services.readers();
+    let reaching = readers.of(project.number, &[node.id])?.links;
+    let mut links = Vec::new();
+    for found in readers.describe_links(caller, &project, reaching)? {
+        let mut items = Vec::new();
+        match (found.reach, &found.share.path) {
+            (Reach::Above, _) => items.push((path.clone(), node.is_folder(), Reach::Above)),
+            (Reach::Item, _) => items.push((path.clone(), node.is_folder(), Reach::Item)),
+            (Reach::Inside, Some(target)) => {
+                items.push((
+                    DrivePath::from_text(target)?,
+                    found.share.is_folder,
+                    Reach::Item,
+                ));
+            }
+            _ => {}
+        }
+        for original in &found.originals {
+            items.push((DrivePath::from_text(original)?, false, Reach::Copy));
+        }
+
+        for (path, is_folder, reach) in items {
+            links.push(LinkWithPath {
+                share: Share {
+                    is_folder,
+                    ..found.share.clone()
+                },
+                full_path: [std::slice::from_ref(name), path.names()].concat().into(),
+                reach,
+            });
+        }
+    }
+    Ok(links)
+}
+
 /// Returns the caller's links, except those to deleted files and folders.
 fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> {
     let projects = services.access().visible_projects(caller)?;
@@ -300,7 +380,11 @@ fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> 
         let path = DrivePath::from_text(share.path.as_ref()?).ok()?;
         let names = [&project.name].into_iter().chain(path.names());
         let full_path = names.cloned().collect::<Vec<Name>>().into();
-        Some(LinkWithPath { share, full_path })
+        Some(LinkWithPath {
+            share,
+            full_path,
+            reach: Reach::Item,
+        })
     };
 
     let mut links = Vec::new();

@@ -29,6 +29,9 @@ use std::sync::Arc;
 /// Source: nextcloud/desktop 3.16, `handleRemnantReadOnlyFolders`.
 pub(crate) const READ_ONLY_FOLDER_FOR_DESKTOP: &str = "GCK";
 
+/// The entry in `share-types` that stands for a share link.
+pub(crate) const LINK_SHARE_TYPE: &str = "3";
+
 /// A resource whose properties are listed.
 pub(crate) struct ListedResource<'a> {
     pub node: &'a Node,
@@ -126,7 +129,7 @@ pub(crate) fn text(
         LiveProp::ContentLength if node.is_folder() => "0".to_owned(),
         // Clients request this on the folder that they sync, which can be any folder.
         LiveProp::DataFingerprint if node.is_folder() => fingerprint.to_owned(),
-        // Both are empty, because sharing with other users is done through projects, and versions
+        // No link reaches the item, or the caller would have written the property itself. Versions
         // have no labels.
         LiveProp::ShareTypes | LiveProp::VersionLabel => String::new(),
         _ => return Ok(None),
