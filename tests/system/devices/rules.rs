@@ -197,11 +197,29 @@ fn a_removed_folder_keeps_its_excluded_files_and_returns_with_a_visible_one() {
     let mut admin = world.server().client();
     assert_eq!(list_names(&mut admin, "trip"), ["day", "one.raw"]);
     assert_eq!(list_names(&mut admin, "trip/day"), ["one.raw"]);
+    let mount = world.device.mount_point().display().to_string();
+    let problems = || {
+        let status = world.device.json(&["status", &mount], 30);
+        let listed = status["device_problems"].as_array().into_iter().flatten();
+        Value::from_iter(listed.map(|it| json!([it["code"], it["subject"], it["count"]])))
+    };
+    assert_eq!(problems(), json!([["deletion_incomplete", "/trip", 1]]));
 
     world.put("trip/day/two.jpg", b"visible");
     wait_until(&world, || trip.join("day/two.jpg").exists());
     fs::remove_file(trip.join("day/two.jpg")).expect("the file is removed");
     assert_eq!(names(&trip), ["day"]);
+    assert_eq!(problems(), json!([]));
+
+    // Both next steps of the problem end it.
+    fs::remove_dir_all(&trip).expect("the folder is removed");
+    fs::create_dir_all(trip.join("day")).expect("the names are free");
+    assert_eq!(problems(), json!([]));
+    fs::remove_dir_all(&trip).expect("the folder is removed");
+    world.device.run(&["push", "--wait"], 60).ok();
+    assert_eq!(problems(), json!([["deletion_incomplete", "/trip", 1]]));
+    admin.ok("DELETE", "/dav/home/trip", &[], b"");
+    wait_until(&world, || problems() == json!([]));
     world.shut_down(device);
 }
 

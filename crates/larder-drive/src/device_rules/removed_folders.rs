@@ -11,8 +11,8 @@
 //! link no longer serves them.
 
 use super::{NodePath, carried};
-use crate::{Clock, CommitEvent, Frontend, Subscribers};
-use larder_core::{Name, NodeId, Result, Timestamp, existing};
+use crate::{Clock, CommitEvent, Frontend, Subscribers, is_in_tree};
+use larder_core::{DrivePath, Name, NodeId, Result, Timestamp, existing};
 use larder_store::catalog::record_keys::REMOVED_XATTR;
 use larder_store::catalog::{RawTable, XattrMode, records};
 use larder_store::{Catalog, CatalogChange, Commit, Durability, Op};
@@ -94,6 +94,27 @@ impl RemovedFolders<'_> {
         };
         let is_current = self.current_key(id)? == Some(key(parent, name));
         Ok(is_current.then_some(id))
+    }
+
+    /// Returns the paths of the removed folders that are not inside another one.
+    pub(crate) fn outermost(&self) -> Result<Vec<DrivePath>> {
+        let mut removed = HashSet::new();
+        for (key, folder) in self.marks()? {
+            if self.current_key(folder)? == Some(key) && is_in_tree(self.catalog, folder)? {
+                removed.insert(folder);
+            }
+        }
+
+        let mut paths = Vec::new();
+        for folder in &removed {
+            let folders = NodePath::folders(self.catalog, *folder)?;
+            let (ids, names): (Vec<_>, Vec<_>) = folders.into_iter().unzip();
+            if ids.iter().find(|id| removed.contains(id)) == Some(folder) {
+                paths.push(DrivePath::from(names));
+            }
+        }
+        paths.sort_by_cached_key(DrivePath::to_text);
+        Ok(paths)
     }
 
     /// Returns the operation that ends the share links of a folder that is being removed.

@@ -35,8 +35,8 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
-    CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
-    TreePath, files_to_read,
+    CommonState, ItemContent, ItemId, LocalMark, Options, Row, Rows, SideState, SyncAction,
+    SyncPlan, TreePath, files_to_read,
 };
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -467,6 +467,7 @@ impl FolderSync {
                     summary.kept = kept;
                     summary.moved_out = moved;
                     summary.warnings.extend(warnings);
+                    summary.warnings.extend(kept_folder_warning(rows));
                     summary
                         .warnings
                         .extend(self.ignore_files.warnings(round.root));
@@ -880,4 +881,19 @@ impl FolderSync {
     fn now(&self) -> Timestamp {
         self.deps.clock.now()
     }
+}
+
+/// Returns a warning if a folder was deleted here, but stays on the server with its excluded files.
+fn kept_folder_warning(rows: &Rows) -> Option<String> {
+    let (path, _) = rows.iter().find(|(_, row)| {
+        let mark = row.base.as_ref().and_then(|base| base.local_mark);
+        mark == Some(LocalMark::KeptOnServer)
+            && row.local == SideState::Gone
+            && row.remote != SideState::Gone
+    })?;
+    Some(format!(
+        "{} was deleted here, but stays on the server, because it has files that this device \
+         excludes; delete it in the web app, or create it here again to keep it",
+        display_path(path)
+    ))
 }

@@ -331,10 +331,18 @@ fn deleting_a_folder_with_its_ignore_file_downloads_nothing() {
         fs::remove_dir_all(one.path(deleted)).expect("the folder is removed");
         for _ in 0..2 {
             let summary = one.sync();
-            assert!(summary.received == 0 && !summary.needs_user());
+            assert!(summary.received == 0 && summary.failed.is_empty());
+            let [warning] = &summary.warnings[..] else {
+                panic!("not one warning: {summary:?}");
+            };
+            assert!(warning.starts_with(&format!("{deleted} was deleted here, but stays")));
             assert!(!one.path(deleted).exists());
             assert_eq!(on_server(&one), ["notes", "plans", "work/app/big.iso"]);
         }
+
+        fs::create_dir_all(one.path("work/app")).expect("the folder is created");
+        one.write("work/app/.larderignore", "*.iso");
+        assert!(!one.sync().needs_user());
     }
 }
 
