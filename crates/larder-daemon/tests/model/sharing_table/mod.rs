@@ -35,6 +35,7 @@ moves another file over it                | WRMS | B    | B      | -      | -   
 deletes it, reuses the name at once       | WRMS | B    | B      | -      | -      | -       | (A) B   | (A) B   | -
 deletes it, reuses the name later         | WRMS | -    | B      | -      | -      | -       | (A) B   | (A) B   | -
 does the same while offline               | MS   | -    | B      | -      | -      | -       | (A) B   | (A) B   | -
+does the same with a clock set back       | M    | -    | B      | -      | -      | -       | (A) B   | (A) B   | -
 deletes the folder, reuses both names     | WRMS | -    | -      | -      | -      | -       | (A) B   | (A) B   | -
 creates the folder, unaware of the other  | MS   | A    | A      | -      | A      | -       | A B     | A B     | -
 
@@ -97,6 +98,15 @@ fn play(home: &mut Household, label: &str) -> Checked {
             home.delete(FILE)?;
             home.run(Operation::ScanOffline(Anna))?;
             home.run(Operation::Wait)?;
+            home.write(FILE)?;
+        }
+        "does the same with a clock set back" => {
+            home.delete(FILE)?;
+            let deleted_at = clock::elapsed();
+            home.sync()?;
+            home.run(Operation::Wait)?;
+            let minutes = (clock::elapsed() - deleted_at).as_secs() as i64 / 60;
+            home.run(Operation::SetClock(Anna, -minutes))?;
             home.write(FILE)?;
         }
         "deletes the folder, reuses both names" => {
