@@ -893,7 +893,7 @@ fn kept_folder_warning(rows: &Rows) -> Option<String> {
     })?;
     Some(format!(
         "{} was deleted here, but stays on the server, because it has files that this device \
-         excludes; delete it in the web app, or create it here again to keep it",
+         excludes; in the web app, delete it or move it out of the synced folder",
         display_path(path)
     ))
 }

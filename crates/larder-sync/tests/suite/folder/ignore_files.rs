@@ -340,9 +340,11 @@ fn deleting_a_folder_with_its_ignore_file_downloads_nothing() {
             assert_eq!(on_server(&one), ["notes", "plans", "work/app/big.iso"]);
         }
 
-        fs::create_dir_all(one.path("work/app")).expect("the folder is created");
-        one.write("work/app/.larderignore", "*.iso");
-        assert!(!one.sync().needs_user());
+        other.sync();
+        fs::remove_dir_all(other.path(deleted)).expect("the folder is removed");
+        other.sync();
+        let summary = one.sync();
+        assert!(!summary.needs_user(), "{summary:?}");
     }
 }
 
