@@ -227,6 +227,20 @@ impl Server {
         Ok(contents)
     }
 
+    /// Returns each content that a project has in its files or its history, with that project.
+    pub fn retained(&self) -> Result<BTreeSet<(String, Content)>> {
+        let mut contents = BTreeSet::new();
+        for project in self.projects.keys() {
+            let catalog = self.drive(project).catalog();
+            for node in self.nodes(project)? {
+                if node.is_file() && !is_purged(catalog, &catalog.node(node.id)?)? {
+                    contents.insert((project.clone(), Content::of_node(&node)));
+                }
+            }
+        }
+        Ok(contents)
+    }
+
     /// Returns each version of each node in a project.
     fn nodes(&self, project: &str) -> Result<Vec<Node>> {
         let catalog = self.drive(project).catalog();

@@ -52,6 +52,8 @@ invariants! {
     FolderLinksComeBack,
     UndoKeepsOthersWork,
     RestoreReturnsThePast,
+    /// A version that a move takes out of one project's history is in that of its destination.
+    VersionsFollowMoves,
     /// An undo or a restore right after a change brings back every file.
     ReversalsAreComplete,
     /// No undo or restore brings back a folder that has moved to another project.

@@ -105,6 +105,8 @@ pub struct Work {
     arrived: BTreeSet<Stored>,
     /// Contents that the server had, and why it may have lost them.
     erased: BTreeMap<Stored, Excuse>,
+    /// The projects to which moves may have taken each content.
+    destinations: BTreeMap<Content, BTreeSet<String>>,
 }
 
 impl Work {
@@ -358,10 +360,35 @@ impl Work {
         }
     }
 
-    /// Records that a move to another project may have taken `content` out of the history.
-    pub fn took_along(&mut self, project: &str, content: Content) {
+    /// Records that a move may have taken `content` from the history of `from` to that of `to`.
+    pub fn took_along(&mut self, from: &str, to: &str, content: Content) {
         self.erased
-            .insert((project.to_owned(), content), Excuse::TakenAlong);
+            .insert((from.to_owned(), content), Excuse::TakenAlong);
+        let destinations = self.destinations.entry(content).or_default();
+        destinations.insert(to.to_owned());
+    }
+
+    pub fn has_taken_along(&self) -> bool {
+        !self.destinations.is_empty()
+    }
+
+    /// Checks a step that has changed the server's histories from `before` to `after`. Whatever it
+    /// has removed under [`Excuse::TakenAlong`] must be where its file has gone.
+    pub fn check_taken_along(
+        &self,
+        before: &BTreeSet<Stored>,
+        after: &BTreeSet<Stored>,
+    ) -> Checked {
+        for (project, content) in before.difference(after) {
+            if *content != Content::Empty && self.may_have_left(project, *content) {
+                let mut destinations = self.destinations[content].iter();
+                let has_arrived = destinations.any(|to| after.contains(&(to.clone(), *content)));
+                Invariant::VersionsFollowMoves.check(has_arrived, || {
+                    format!("{content:?} has left the history of {project}, and arrived nowhere")
+                })?;
+            }
+        }
+        Ok(())
     }
 
     pub fn may_have_left(&self, project: &str, content: Content) -> bool {

@@ -191,12 +191,17 @@ impl World {
 
         self.server.count_files()?;
         self.note_interference(&step.operation);
+        let histories = self.histories_before(&step.operation)?;
         let had_effect = self.perform(step)?;
         self.check_immediate_reversal(step)?;
         self.previous_step = Some(step.clone());
 
         for user in User::ALL {
             self.run_background_work(user)?;
+        }
+        if let Some(before) = histories {
+            self.work
+                .check_taken_along(&before, &self.server.retained()?)?;
         }
         Ok(had_effect)
     }

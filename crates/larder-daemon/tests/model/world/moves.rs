@@ -2,7 +2,7 @@
 
 use super::errors::Attempt;
 use super::{ADMIN, World};
-use crate::operation::{Client, User};
+use crate::operation::{Client, Command, DesktopAction, Operation, User};
 use crate::oracle::{Checked, Comeback, Excuse, check_files};
 use crate::tree::{Content, FolderId, Tree, in_project, moved, parent, project};
 use larder_core::Result;
@@ -32,6 +32,27 @@ impl World {
             && is_current(from)
             && is_current(parent(to))
             && !self.tree.has_path(to))
+    }
+
+    /// Returns what each project retains, if `operation` may take versions to another project and
+    /// has no other reason to remove any.
+    pub(super) fn histories_before(
+        &self,
+        operation: &Operation,
+    ) -> Result<Option<BTreeSet<(String, Content)>>> {
+        let may_move_versions = match operation {
+            Operation::Server(Command::Purge(_) | Command::Thin(_) | Command::RestoreServer) => {
+                false
+            }
+            Operation::Server(Command::Move(..) | Command::Split(_))
+            | Operation::Desktop(_, DesktopAction::Transfer(..)) => true,
+            // The versions of a file that a laptop has copied follow with a later push.
+            _ => self.work.has_taken_along(),
+        };
+        if !may_move_versions {
+            return Ok(None);
+        }
+        self.server.retained().map(Some)
     }
 
     /// Has the server move `from` to a free path in another project.

@@ -74,7 +74,7 @@ impl World {
         for (_, content) in view.files_in(from) {
             for version in self.links.versions(content) {
                 if self.members.may_count_as_author(mover, version) {
-                    self.work.took_along(project(from), version);
+                    self.work.took_along(project(from), project(to), version);
                 }
             }
         }
