@@ -18,7 +18,8 @@ use larder_drive::{HiddenFiles, desktop_trash, is_history_left, is_in_tree, left
 use larder_rest_proto::{Reach, ReachingShare, Share};
 use larder_store::catalog::RecordCursor;
 use larder_store::catalog::moves::LeftHistory;
-use larder_store::{Commit, Durability};
+use larder_store::kv_catalog::documents;
+use larder_store::{Catalog, Commit, Durability};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -223,16 +224,27 @@ impl Readers {
         let withheld = self.shares.withheld_uploads(&drive)?;
         let mut linked = HashSet::new();
         let mut showing = HashSet::new();
-        for found in self.links_reaching(project, &[NodeId::ROOT])? {
+        for found in self.links_in_project(project, &HashSet::from([NodeId::ROOT]))? {
             linked.extend(found.target);
-            linked.extend(found.originals);
             if found.link.kind.allows_read() {
                 showing.extend(found.target);
             }
         }
 
+        let mut unread_copies = Some(self.shares.clone());
         let mut is_shown_by_place = HashMap::new();
         Ok(move |node: &Node| {
+            // The original of a shared copy is tracked, so most listings need no copies.
+            if node.is_file()
+                && let Some(shares) = &unread_copies
+                && documents::tracked_id(drive.catalog(), node.id)?.is_some()
+            {
+                for (_, originals) in shares.copies_of(project)? {
+                    linked.extend(originals);
+                }
+                unread_copies = None;
+            }
+
             if linked.contains(&node.id) {
                 return Ok(true);
             }
@@ -263,67 +275,13 @@ impl Readers {
         nodes: &[NodeId],
     ) -> Result<Vec<ReachingLink>> {
         let drive = self.drives.open(project)?;
-        let catalog = drive.catalog();
-        let without_trash = desktop_trash::hide_in(&drive);
         let nodes: HashSet<NodeId> = nodes.iter().copied().collect();
-
-        // How many of the nodes a link to each of these targets would show.
-        let mut shown_counts: HashMap<NodeId, usize> = HashMap::new();
-        let withheld = self.shares.withheld_uploads(&drive)?;
-        for node in &nodes {
-            if let Some(withheld) = &withheld
-                && let Some(file) = existing(catalog.node(*node))?
-                && withheld.hides(&file)?
-            {
-                // Only a link to the file itself shows it.
-                *shown_counts.entry(*node).or_default() += 1;
-                continue;
-            }
-            for target in with_folders_above(catalog, *node)? {
-                *shown_counts.entry(target).or_default() += 1;
-            }
-        }
-        let is_within_nodes = |id: NodeId| -> Result<bool> {
-            Ok(!with_folders_above(catalog, id)?.is_disjoint(&nodes))
-        };
-
-        let mut links = Vec::new();
-        for link in self.shares.active_in(project)? {
-            let target = link.current_node(catalog)?;
-            if !is_in_tree(catalog, target)? {
-                continue;
-            }
-
-            let shown_count = match shown_counts.get(&target) {
-                Some(count) if link.kind.allows_read() => *count,
-                _ => 0,
-            };
-            let reach = if nodes.contains(&target) {
-                Reach::Item
-            } else if is_within_nodes(target)? {
-                Reach::Inside
-            } else if shown_count > 0 {
-                Reach::Above
-            } else {
-                continue;
-            };
-
-            // A link does not work while its target is in a desktop's trash.
-            if existing(without_trash.path_of(target))?.is_some() {
-                links.push(ReachingLink {
-                    link,
-                    reach,
-                    target: Some(target),
-                    originals: Vec::new(),
-                    shows_all: shown_count == nodes.len(),
-                });
-            }
-        }
+        let mut links = self.links_in_project(project, &nodes)?;
 
         for (link, all_originals) in self.shares.copies_of(project)? {
             let mut originals = Vec::new();
             for original in all_originals {
-                if is_within_nodes(original)? {
+                if is_within_any(drive.catalog(), original, &nodes)? {
                     originals.push(original);
                 }
             }
@@ -345,6 +303,68 @@ impl Readers {
         }
 
         links.sort_unstable_by(|a, b| (a.reach, &a.link.id).cmp(&(b.reach, &b.link.id)));
+        Ok(links)
+    }
+
+    /// Returns the links that reach `nodes` themselves, and not only their shared copies.
+    fn links_in_project(
+        &self,
+        project: ProjectNumber,
+        nodes: &HashSet<NodeId>,
+    ) -> Result<Vec<ReachingLink>> {
+        let drive = self.drives.open(project)?;
+        let catalog = drive.catalog();
+        let without_trash = desktop_trash::hide_in(&drive);
+
+        // How many of the nodes a link to each of these targets would show.
+        let mut shown_counts: HashMap<NodeId, usize> = HashMap::new();
+        let withheld = self.shares.withheld_uploads(&drive)?;
+        for node in nodes {
+            if let Some(withheld) = &withheld
+                && let Some(file) = existing(catalog.node(*node))?
+                && withheld.hides(&file)?
+            {
+                // Only a link to the file itself shows it.
+                *shown_counts.entry(*node).or_default() += 1;
+                continue;
+            }
+            for target in with_folders_above(catalog, *node)? {
+                *shown_counts.entry(target).or_default() += 1;
+            }
+        }
+
+        let mut links = Vec::new();
+        for link in self.shares.active_in(project)? {
+            let target = link.current_node(catalog)?;
+            if !is_in_tree(catalog, target)? {
+                continue;
+            }
+
+            let shown_count = match shown_counts.get(&target) {
+                Some(count) if link.kind.allows_read() => *count,
+                _ => 0,
+            };
+            let reach = if nodes.contains(&target) {
+                Reach::Item
+            } else if is_within_any(catalog, target, nodes)? {
+                Reach::Inside
+            } else if shown_count > 0 {
+                Reach::Above
+            } else {
+                continue;
+            };
+
+            // A link does not work while its target is in a desktop's trash.
+            if existing(without_trash.path_of(target))?.is_some() {
+                links.push(ReachingLink {
+                    link,
+                    reach,
+                    target: Some(target),
+                    originals: Vec::new(),
+                    shows_all: shown_count == nodes.len(),
+                });
+            }
+        }
         Ok(links)
     }
 
@@ -436,4 +456,9 @@ impl Readers {
         };
         Ok(RecordPage { items, next })
     }
+}
+
+/// Returns true if `node` is one of `nodes`, or is below one of them.
+fn is_within_any(catalog: &dyn Catalog, node: NodeId, nodes: &HashSet<NodeId>) -> Result<bool> {
+    Ok(!with_folders_above(catalog, node)?.is_disjoint(nodes))
 }
