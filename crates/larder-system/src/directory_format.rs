@@ -12,13 +12,13 @@ use std::path::Path;
 pub const FORMAT_FILE: &str = "format";
 
 /// The format of a server's data directory.
-pub const SERVER: DirectoryFormat = DirectoryFormat { version: 2 };
+pub const SERVER: DirectoryFormat = DirectoryFormat { version: 3 };
 /// The format of a device's data directory.
-pub const DEVICE: DirectoryFormat = DirectoryFormat { version: 2 };
+pub const DEVICE: DirectoryFormat = DirectoryFormat { version: 3 };
 /// The format of the directory that holds a user's logins.
 pub const LOGINS: DirectoryFormat = DirectoryFormat { version: 1 };
 /// The format of the directory that holds the state of synced folders.
-pub const SYNC_STATE: DirectoryFormat = DirectoryFormat { version: 2 };
+pub const SYNC_STATE: DirectoryFormat = DirectoryFormat { version: 3 };
 
 /// The format that this release writes into one kind of directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

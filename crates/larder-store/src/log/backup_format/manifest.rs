@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The format of the objects. Version 1 has the same layout, but holds older records.
-const VERSION: u8 = 2;
+/// The format of the objects. Earlier versions have the same layout, but hold older records.
+const VERSION: u8 = 3;
 /// The Zstandard compression level. See [`crate::log::codec`].
 const ZSTD_LEVEL: i32 = 1;
 

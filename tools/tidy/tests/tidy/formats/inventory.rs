@@ -2,7 +2,8 @@
 //!
 //! Paths are relative to `crates/`. `FILE#NAME` is one item. A file or a directory stands for its
 //! types that derive `Deserialize`, its enums with numbered variants, its constants that look like
-//! keys or file names, and its tests whose names end in `_is_stable`.
+//! keys or file names, and its tests whose names end in `_is_stable`. An item that is listed
+//! by its name belongs only to the formats that list it so.
 
 /// The stored items that share a version.
 pub struct Format {
@@ -52,6 +53,7 @@ pub const FORMATS: [Format; 8] = [
             "larder-store/src/projects/",
             "larder-sync/src/folder/scanner/identity.rs#FolderId",
             "larder-sync/src/mirror/",
+            "larder-sync/src/mirror/ids.rs#range_encoding_is_stable",
             "larder-sync/src/outbox/",
             "larder-sync/src/publish/records.rs",
             "larder-sync/src/push/progress.rs",
@@ -69,6 +71,7 @@ pub const FORMATS: [Format; 8] = [
             "larder-services/src/logins/preferences.rs",
             "larder-services/src/moves/mod.rs",
             "larder-services/src/records/",
+            "larder-store/src/catalog/moves.rs#PREFIX",
         ],
     },
     Format {
@@ -119,6 +122,7 @@ pub const FORMATS: [Format; 8] = [
             "larder-device/src/peer_server.rs",
             "larder-device/src/sent_marker.rs",
             "larder-sync/src/folder/ignore_files/memory.rs",
+            "larder-sync/src/publish/records.rs#IGNORED_FILES",
             "larder-system/src/data_directory.rs#ORIGIN_FILE",
             "larder-system/src/json_path.rs",
         ],
@@ -154,6 +158,8 @@ pub const FORMATS: [Format; 8] = [
             "larder-sync/src/folder/shared_conflicts.rs",
             "larder-sync/src/folder/shared_conflicts.rs#ConflictXattrs",
             "larder-sync/src/folder/trash.rs",
+            "larder-sync/src/folder/upload_filter.rs",
+            "larder-sync/src/folder/upload_record.rs",
             "larder-sync/src/mirror/ids.rs#range_encoding_is_stable",
             "larder-sync/src/shared_ids.rs",
             "larder-system/src/json_path.rs",

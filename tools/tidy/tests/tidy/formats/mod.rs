@@ -92,7 +92,9 @@ fn shapes<'a>(items: &'a Items, format: &Format) -> Shapes<'a> {
     let mut shapes = Shapes::new(items);
     for item in &items.all {
         let path = item.path();
+        let is_named = FORMATS.iter().any(|any| any.items.contains(&&*path));
         let is_in_listed_file = item.is_stored_by_default()
+            && !is_named
             && is_below_any(item, format.items)
             && !is_below_any(item, OLD_LAYOUTS)
             && !NOT_STORED.contains(&&*path);
