@@ -16,7 +16,8 @@ pub struct Committed {
     /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the
     /// commit durable. 0 stands for the end of the log.
     pub position: u64,
-    /// What the commit has taken out of a server's history before its time.
+    /// What the commit has taken out of a server's history before its time, or has brought back
+    /// after that.
     pub purged_contents: Vec<PurgedContent>,
 }
 

@@ -11,7 +11,7 @@ pub(super) use names::RetireAs;
 use super::txn::Txn;
 use super::{documents, keys, saves};
 use crate::catalog::record_keys::REVIVED_XATTR;
-use crate::catalog::{CatalogChange, Deleted, RawTable};
+use crate::catalog::{CatalogChange, Deleted, PurgedContent, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use revive_empty::forwarding_key;
 use std::collections::HashSet;
@@ -36,6 +36,11 @@ impl Txn<'_> {
     /// Links a node under this name if it is not in the tree.
     fn relink(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
         let node = self.node(id)?;
+        // A late change can bring back a purged node, whose chunks a scan may have given up.
+        if self.is_expired(node.parent)? {
+            self.report_purged_content(PurgedContent::Tree(id));
+        }
+
         if node.nlink == 0 {
             return self.undelete(id, (parent, name));
         }

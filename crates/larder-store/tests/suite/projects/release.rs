@@ -196,6 +196,28 @@ fn purged_content_is_gone_before_the_next_garbage_collection() {
     }
 }
 
+#[test]
+fn a_purged_file_that_a_late_change_brings_back_keeps_its_chunks() {
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let (server, _) = watched_server(folder.path(), 2);
+    let [revived, other] = [b"0", b"1"].map(|body| [ChunkId::from_body(body)]);
+    let name = Name::new("0").expect("the name is valid");
+    let node = server.catalog(HOME).lookup(ROOT, &name);
+    let node = node.expect("the file exists").id;
+    for file in ["0", "1"] {
+        purge(&server, HOME, file, |node, unlink| {
+            vec![unlink, Op::Expire { node }]
+        });
+    }
+    assert_eq!(missing_for_clients(&server, HOME, &other), other);
+
+    let to = (ROOT, name);
+    let committed = server.commit(HOME, vec![Op::Revive { node, to }]);
+    let chunks = server.projects.chunks(HOME);
+    chunks.doubt_possession(&committed.purged_contents);
+    assert_eq!(missing_for_clients(&server, HOME, &revived), []);
+}
+
 /// Returns the operations that leave `file` with two names in a new `folder`, and purge the folder.
 fn purge_with_two_links(folder: NodeId, file: NodeId, unlink: Op) -> Vec<Op> {
     let name = |text: &str| Name::new(text).expect("the name is valid");
