@@ -13,30 +13,40 @@ use std::collections::HashSet;
 pub struct FileChanges {
     /// The author, as the history records it.
     pub author: Author,
-    /// The nodes that were created or written. Renamed nodes are not included.
+    /// The nodes that were created or written. Renamed and restored nodes are not included.
     pub stored: Vec<NodeId>,
     /// The nodes whose names were removed, each with the ctime that the removal has overwritten.
     pub deleted: Vec<(NodeId, Timestamp)>,
+    /// The nodes that come back from the history, for example out of a device's trash.
+    restored: HashSet<NodeId>,
 }
 
 /// A callback that runs on the committing thread. It must not block or call into the drive.
 pub type FileObserver = Box<dyn Fn(FileChanges) + Send + Sync>;
 
 impl FileChanges {
-    /// Finds the nodes that `ops` are about to delete.
+    /// Finds the nodes that `ops` are about to delete or restore.
     pub(super) fn before_commit(catalog: &dyn Catalog, author: Author, ops: &[Op]) -> Self {
         let mut deleted = Vec::new();
+        let mut restored = HashSet::new();
         for op in ops {
-            if let Op::Unlink { parent, name, .. } = op
-                && let Ok(node) = catalog.lookup(*parent, name)
-            {
-                deleted.push((node.id, node.ctime));
+            match op {
+                Op::Unlink { parent, name, .. } => {
+                    if let Ok(node) = catalog.lookup(*parent, name) {
+                        deleted.push((node.id, node.ctime));
+                    }
+                }
+                Op::Undelete { node, .. } | Op::Revive { node, .. } => {
+                    restored.insert(*node);
+                }
+                _ => {}
             }
         }
         Self {
             author,
             stored: Vec::new(),
             deleted,
+            restored,
         }
     }
 
@@ -57,6 +67,7 @@ impl FileChanges {
 
         linked.retain(|node| !unlinked.contains(node));
         self.stored.extend(linked);
+        self.stored.retain(|node| !self.restored.contains(node));
         self.stored.sort_unstable();
         self.stored.dedup();
     }

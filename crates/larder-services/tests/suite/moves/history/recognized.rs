@@ -4,6 +4,7 @@ use crate::moves::{Family, WORK, actor, name};
 use larder_core::{DAY_NS, HOUR_NS, MINUTE_NS, ManifestRoot, NodeId, Result, SECOND_NS, Timestamp};
 use larder_drive::{CopyDepth, WriteTarget};
 use larder_services::{HOME, MoveRecognizer};
+use larder_store::catalog::Unlink;
 use larder_store::{Durability, Op};
 
 const NONE: [u64; 0] = [];
@@ -100,6 +101,7 @@ fn anything_but_a_move_of_the_users_own_file_leaves_the_history_alone() -> Resul
         "saved",
         "copied by the server",
         "old copy renamed",
+        "old copy restored",
     ] {
         let (family, mut mtime) = with_letter()?;
         let work = family.drive(WORK)?;
@@ -112,7 +114,9 @@ fn anything_but_a_move_of_the_users_own_file_leaves_the_history_alone() -> Resul
                 mtime = family.mtime(HOME, "trip/letter")?;
             }
             "more readers" => drop(family.share("ann", WORK, "")?),
-            "old copy renamed" => family.upload("ann", "old", b"xx", mtime)?,
+            "old copy renamed" | "old copy restored" => {
+                family.upload("ann", "old", b"xx", mtime)?
+            }
             _ => {}
         }
         let before = family.lengths(HOME, "trip/letter")?;
@@ -124,6 +128,15 @@ fn anything_but_a_move_of_the_users_own_file_leaves_the_history_alone() -> Resul
             "other uploader" => family.upload("ben", "letter", b"xx", mtime)?,
             "old copy renamed" => {
                 work.rename(&actor("ann"), family.location(WORK, "old"), target)?;
+            }
+            "old copy restored" => {
+                let node = family.node(WORK, "old").expect("the file exists");
+                let (parent, name) = family.location(WORK, "old");
+                let mode = Unlink::File;
+                let to = target;
+                for op in [Op::Unlink { parent, name, mode }, Op::Revive { node, to }] {
+                    work.commit(&actor("ann"), Vec::new(), vec![op], Durability::Process)?;
+                }
             }
             "copied by the server" => {
                 let (home, ann) = (family.drive(HOME)?, actor("ann"));
