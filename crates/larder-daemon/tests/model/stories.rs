@@ -660,7 +660,14 @@ fn the_trash_offers_a_purged_file_only_if_it_is_cached_and_the_purge_went_unseen
                 Operation::Server(Command::Purge("home".into())),
             ];
             if has_gap {
-                operations.push(Operation::Server(Command::Compact));
+                // A later purge of another file changes nothing.
+                operations.extend([
+                    Operation::Server(Command::Compact),
+                    sync(user),
+                    trash(user, "home/x.txt"),
+                    sync(user),
+                    Operation::Server(Command::Purge("home".into())),
+                ]);
             }
             operations.extend([
                 sync(user),

@@ -12,7 +12,7 @@ use larder_device_proto::MAX_QUERY_NODES;
 use larder_drive::{desktop_trash, is_in_tree};
 use larder_store::catalog::{PAGE_SIZE, RawTable, entries, paginate};
 use larder_store::{Durability, Op};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 
 /// The value of [`keys::PURGES_UNCHECKED`] after the feed has reported a purge.
@@ -47,11 +47,15 @@ impl Mirror {
         } else {
             self.deleted_nodes()?
         };
+        let mut spared = HashMap::new();
         for item in desktop_trash::all_items(self.local()) {
             let item = item?;
-            let is_spared = is_after_gap && item.node.is_file() && self.is_cached(&item.node)?;
-            if !item.is_unsent && !is_spared {
-                candidates.insert(item.node.id);
+            if item.is_unsent {
+                continue;
+            }
+            candidates.insert(item.node.id);
+            if is_after_gap && item.node.is_file() && self.is_cached(&item.node)? {
+                spared.insert(item.node.id, item);
             }
         }
 
@@ -72,7 +76,14 @@ impl Mirror {
 
             self.store.edit((self.now)(), Durability::Process, |txn| {
                 for id in page.purged {
-                    Mark::Purged.set(txn, id, true)?;
+                    match spared.remove(&id) {
+                        // The trash has the only copy, which later checks must spare too.
+                        Some(mut item) => {
+                            item.is_unsent = true;
+                            txn.apply(item.put_op())?;
+                        }
+                        None => Mark::Purged.set(txn, id, true)?,
+                    }
                 }
                 Ok(())
             })?;
