@@ -421,7 +421,9 @@ impl IgnoreFiles {
             }
 
             for FolderRename { named, current } in &file.folders.renames {
-                if !file.content.patterns.lead_through(current) {
+                // A pattern such as `day*/raw` may cover the new path by itself.
+                let patterns = &file.content.patterns;
+                if patterns.pattern_through(named) != patterns.pattern_through(current) {
                     let [named, current] = [named, current].map(|it| String::from_utf8_lossy(it));
                     warnings.push(format!(
                         "{} has patterns for {named}, which was renamed to {current}, so they apply \

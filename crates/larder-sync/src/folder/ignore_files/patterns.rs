@@ -85,13 +85,19 @@ impl Patterns {
     /// Returns true if a pattern has the name of `folder` on its path, so that a rename of the folder
     /// could expose items.
     pub(super) fn lead_through(&self, folder: &[u8]) -> bool {
-        let matches = |path: &[u8]| {
-            !self
-                .folders
-                .matched(OsStr::from_bytes(path), true)
-                .is_none()
+        self.pattern_through(folder).is_some()
+    }
+
+    /// Returns the part of such a pattern that matches `folder`.
+    pub(super) fn pattern_through(&self, folder: &[u8]) -> Option<&str> {
+        let find = |path: &[u8]| {
+            let matched = self.folders.matched(OsStr::from_bytes(path), true);
+            matched.inner().map(|glob| glob.original())
         };
-        matches(folder) || (!folder.is_ascii() && matches(&composed(folder)))
+        match find(folder) {
+            None if !folder.is_ascii() => find(&composed(folder)),
+            found => found,
+        }
     }
 
     /// Returns whether the last pattern that matches `path` excludes it, or `None` if none matches.

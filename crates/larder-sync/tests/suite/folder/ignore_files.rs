@@ -499,6 +499,18 @@ fn patterns_follow_the_folders_on_their_paths() {
 }
 
 #[test]
+fn renamed_folder_is_reported_unless_its_own_pattern_covers_the_new_path() {
+    for (patterns, warning_count) in [("day1/*\nday2/*.tmp", 1), ("day*/*.tmp", 0)] {
+        let (_, [one, _]) = devices(["notes", "plans"]);
+        one.write(IGNORE_FILE, patterns);
+        one.write("day1/a.tmp", "secret");
+        one.sync();
+        one.rename("day1", "day2");
+        assert_eq!(one.sync().warnings.len(), warning_count, "{patterns}");
+    }
+}
+
+#[test]
 fn renamed_folder_is_reported_only_while_it_exists() {
     let (_, [one, _]) = devices(["notes", "plans", "out/a"]);
     one.write(IGNORE_FILE, "out/cache");
