@@ -678,8 +678,10 @@ fn purge_from_device(context: &CliContext, argument: &Path) -> Result<ExitCode> 
         files.retain(|file| named.contains(&file.path));
         if files.is_empty() {
             let message = format!("nothing was deleted at {}", argument.display());
-            return Err(Error::not_found(message)
-                .with_hint("list deleted files with `larder deleted FOLDER`"));
+            return Err(Error::not_found(message).with_hint(
+                "list deleted files with `larder deleted FOLDER`; a file that was deleted with \
+                 its folder is purged with that folder",
+            ));
         }
 
         let mut purged = 0;
