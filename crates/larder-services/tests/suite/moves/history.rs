@@ -457,9 +457,12 @@ fn an_undo_brings_back_versions_links_stars_and_what_was_replaced() -> Result<()
     Ok(())
 }
 
+/// A path, and the node that it had.
+type Original = (&'static str, Option<NodeId>);
+
 /// Returns a family that has moved `trip` to `work`, with Ann's and Vic's files at two levels, and
 /// the nodes that the folders and Vic's files had in `home`.
-fn moved_mixed_trip(own_files: usize) -> Result<(Family, [(&'static str, Option<NodeId>); 4])> {
+fn moved_mixed_trip(own_files: usize) -> Result<(Family, [Original; 4])> {
     let family = Family::with_folder_in(HOME)?;
     for folder in ["trip/day", "trip/own"] {
         let (parent, name) = family.location(HOME, folder);
