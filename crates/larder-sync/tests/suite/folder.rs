@@ -215,6 +215,7 @@ impl Device {
         std::fs::create_dir_all(path.parent().expect("there is a parent"))
             .expect("the folders are created");
         std::fs::write(path, text).expect("the file is written");
+        drop(CHILD_PROCESS.lock());
     }
 
     fn read(&self, path: &str) -> String {
