@@ -4,6 +4,7 @@ use super::drive::Drive;
 use super::{
     Fixture, Machine, assert_files, await_files, find, in_folder, item, items, paths, text,
 };
+use crate::support::eventually;
 use crate::support::process::ProcessOutput;
 use crate::support::remote::names;
 use serde_json::Value;
@@ -108,15 +109,21 @@ impl<'a> Device<'a> {
         assert_files(paused_files, |path| drive.read(path));
         drive.assert_files();
 
-        let mut leftovers = Vec::new();
-        for project in items(&self.manifest["projects"]) {
-            leftovers.extend(drive.names(text(project)));
-        }
-        leftovers.retain(|name| {
-            ["conflict", "Recovered", ".Trash"]
-                .iter()
-                .any(|s| name.contains(s))
-        });
+        let find_leftovers = || {
+            let mut leftovers = Vec::new();
+            for project in items(&self.manifest["projects"]) {
+                leftovers.extend(drive.names(text(project)));
+            }
+            leftovers.retain(|name| {
+                ["conflict", "Recovered", ".Trash"]
+                    .iter()
+                    .any(|s| name.contains(s))
+            });
+            leftovers
+        };
+        // The server converts an old trash folder after it has answered the device's request.
+        eventually(|| !find_leftovers().iter().any(|name| name.contains(".Trash")));
+        let leftovers = find_leftovers();
         assert!(
             matches!(&leftovers[..], [copy] if copy.starts_with("letter")),
             "{leftovers:?}"
