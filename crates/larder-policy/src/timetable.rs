@@ -12,7 +12,7 @@
 use crate::Rate;
 use crate::invalid_input::Input;
 use crate::weekly_window::{
-    MINUTES_PER_DAY, MINUTES_PER_WEEK, WeeklyWindow, parse_day, parse_minute_mask,
+    DAY_NAMES, MINUTES_PER_DAY, MINUTES_PER_WEEK, WeeklyWindow, parse_day, parse_minute_mask,
     parse_time_of_day, split_windows,
 };
 use larder_core::{Error, Result};
@@ -50,12 +50,12 @@ pub enum Direction {
     Down,
 }
 
-/// The bandwidth allowed at a given time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The bandwidth allowed at a given time, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Allowance {
-    Unlimited,
-    Limited(Rate),
     Paused,
+    Limited(Rate),
+    Unlimited,
 }
 
 impl From<Option<Rate>> for Allowance {
@@ -237,6 +237,31 @@ impl Timetable {
         Ok(Self { entries, text })
     }
 
+    /// Returns the lower of two limits at every minute. Keeps the spelling of a timetable that is
+    /// the lower one all week.
+    ///
+    /// # Errors
+    /// `Invalid` if the result has too many entries, or pauses for the whole week.
+    pub fn lowest(&self, other: &Self) -> Result<Self> {
+        let minutes = (0..MINUTES_PER_WEEK).map(WeekMinute);
+        let at = |table: &Self, minute| table.entries[table.index_at(minute)].1;
+        let lower = minutes.map(|minute| (minute, at(self, minute).min(at(other, minute))));
+        let lowest = Self::from_entries(lower.collect(), String::new())?;
+
+        // `auto` has no rate, but is lower than `off`.
+        let candidates = if other.is_auto() {
+            [other, self]
+        } else {
+            [self, other]
+        };
+        if let Some(same) = candidates.into_iter().find(|it| it.is_equivalent(&lowest)) {
+            return Ok(same.clone());
+        }
+
+        let words: Vec<String> = lowest.entries.into_iter().map(rclone_entry).collect();
+        Self::parse(&words.join(" "), Direction::Up)
+    }
+
     /// Returns the windows as they were written. The list is empty for a plain limit and for rclone
     /// syntax.
     pub fn windows(&self) -> Vec<String> {
@@ -323,6 +348,18 @@ impl fmt::Display for Timetable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+/// Formats an entry as in `Mon-08:00,2MiB/s`.
+fn rclone_entry((WeekMinute(minute), allowance): (WeekMinute, Allowance)) -> String {
+    let day = &DAY_NAMES[usize::from(minute / MINUTES_PER_DAY)][..3];
+    let limit = match allowance {
+        Allowance::Paused => PAUSE_ENTRY.to_owned(),
+        Allowance::Limited(rate) => rate.to_string(),
+        Allowance::Unlimited => "off".to_owned(),
+    };
+    let hour = minute % MINUTES_PER_DAY / 60;
+    format!("{day}-{hour:02}:{:02},{limit}", minute % 60)
 }
 
 /// Drops entries that change nothing.
@@ -429,6 +466,31 @@ mod tests {
             read
         );
         read
+    }
+
+    #[test]
+    fn the_lowest_of_two_limits_exceeds_neither_in_any_order() {
+        for (one, other, expected) in [
+            ("2MiB/s", "1 MiB/s", "1 MiB/s"),
+            ("off", "1MiB/s sat 08:00-18:00", "1MiB/s sat 08:00-18:00"),
+            ("off", "auto", "auto"),
+            ("1MiB/s", "auto", "1MiB/s"),
+            (
+                "2MiB/s",
+                "0 sat 08:00-18:30",
+                "Sat-08:00,pause Sat-18:30,2MiB/s",
+            ),
+            (
+                "2MiB/s mon 08:00-18:00",
+                "1MiB/s mon 12:00-13:00",
+                "Mon-08:00,2MiB/s Mon-12:00,1MiB/s Mon-13:00,2MiB/s Mon-18:00,off",
+            ),
+        ] {
+            for (one, other) in [(one, other), (other, one)] {
+                let lowest = read(one).lowest(&read(other)).expect("it has few entries");
+                assert_eq!(lowest, read(expected));
+            }
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! - `directory` converts the files of a device's data directory.
 //! - `stores` merges the stores that each project once had into the device's store, and `published`
 //!   does the same for published folders. `earlier_store` reads such a store, and `copy` writes its
-//!   copy.
+//!   copy. `limits` combines their bandwidth limits.
 //! - `synced` hands the state of synced folders over to their logins, and `schedules` converts the
 //!   approvals of schedules.
 //! - `mount_point` clears the folder in which each project had a mount of its own.
@@ -16,6 +16,7 @@
 mod copy;
 mod directory;
 mod earlier_store;
+mod limits;
 mod logins;
 mod mount_point;
 mod published;

@@ -6,7 +6,7 @@
 
 use super::copy::{Source, Target};
 use super::earlier_store::{EarlierStore, Progress};
-use super::lock;
+use super::{limits, lock};
 use crate::credentials::{RegisteredServer, directory_name};
 use crate::folders::Folder;
 use crate::known_projects::KnownProjects;
@@ -101,7 +101,7 @@ impl<'a> EarlierPublication<'a> {
     }
 
     /// Makes the store the folder's mirror in `device`, and adds the mirror to `known`, which is
-    /// saved. The device's `limiter` gets those limits of the folder that it does not have yet.
+    /// saved. The device's `limiter` gets those limits of the folder that are lower than its own.
     ///
     /// # Errors
     /// `Conflict` while an earlier release is publishing the folder, and errors of both stores.
@@ -126,9 +126,9 @@ impl<'a> EarlierPublication<'a> {
             && let Some(source) = Source::open(&self.store, deps)?
         {
             // The limits come first, because an interrupted copy is finished without this function.
-            let limits = source.limits()?;
+            let earlier = source.limits()?;
             limiter.edit(&device.drive, |table| {
-                table.global = table.global.clone().or(limits);
+                table.global = limits::lowest(table.global.clone(), earlier);
                 Ok(())
             })?;
 

@@ -4,11 +4,12 @@
 use super::copy::{Source, Target};
 use super::directory::LIST_FILE;
 use super::earlier_store::{EarlierStore, Progress};
-use super::{entries, lock, published, wait_for_lock};
+use super::{entries, limits, lock, published, wait_for_lock};
 use crate::known_projects::KnownProjects;
 use crate::origin_file::OriginFile;
 use crate::sent_marker;
 use crate::state_file::read_json;
+use larder_bandwidth::limit_table::LimitTable;
 use larder_core::{ErrorKind, Result};
 use larder_drive::Clock;
 use larder_store::catalog::record_keys::settings;
@@ -76,7 +77,7 @@ pub fn merge_stores(
 
     let mut stores = EarlierStore::all_in(&earlier);
     stores.retain(|store| store.published_folder().is_none());
-    // The store that was used last passes on its limits, and wins over another of its project.
+    // The store that was used last passes on its network mode, and wins over another of its project.
     stores.sort_by_cached_key(|store| {
         let superblock = fs::metadata(store.dir.join("superblock"));
         Reverse(superblock.and_then(|file| file.modified()).ok())
@@ -250,7 +251,7 @@ fn listed_name(data: &Path, id: &str) -> Option<String> {
     Some(listed.name)
 }
 
-/// Gives the device those limits of a project that it does not have yet. A pause of any project
+/// Gives the device those limits of a project that are lower than its own. A pause of any project
 /// pauses the device, because the user may be on an expensive network.
 fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
     let setting =
@@ -261,19 +262,18 @@ fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
         value,
     };
 
-    let mut ops = Vec::new();
-    for key in [
-        settings::LIMIT_DOWN,
-        settings::LIMIT_UP,
-        settings::LIMIT_TOTAL,
-        settings::NETWORK_MODE,
-    ] {
-        if setting(device, key)?.is_none() {
-            ops.push(set(key, setting(project, key)?));
-        }
-    }
+    let own = LimitTable::load(device)?.global;
+    let lowest = limits::lowest(own, LimitTable::load(project)?.global).to_texts();
+    let mut ops = vec![
+        set(settings::LIMIT_DOWN, lowest.down.map(String::into_bytes)),
+        set(settings::LIMIT_UP, lowest.up.map(String::into_bytes)),
+        set(settings::LIMIT_TOTAL, lowest.total.map(String::into_bytes)),
+    ];
 
     let mode = setting(project, settings::NETWORK_MODE)?;
+    if setting(device, settings::NETWORK_MODE)?.is_none() {
+        ops.push(set(settings::NETWORK_MODE, mode.clone()));
+    }
     let is_offline = mode.as_deref() == Some(br#""offline""#);
     let flags = project.record(RawTable::Fetches, PAUSE_FLAGS_KEY)?;
     if is_offline || flags.is_some_and(|flags| flags.contains(&1)) {
