@@ -11,7 +11,7 @@ use crate::support::server::{PASSWORD, binary};
 use crate::support::world::snapshot_tree;
 use crate::support::{eventually, process};
 use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::settings::{LIMIT_TOTAL, LIMIT_UP};
+use larder_store::catalog::record_keys::settings::{LIMIT_DOWN, LIMIT_TOTAL, LIMIT_UP};
 use larder_store::log::{LogDeps, LogSettings, LogStore};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use serde_json::Value;
@@ -307,7 +307,7 @@ fn a_folder_that_an_earlier_release_still_publishes_is_refused_until_that_ends()
 }
 
 /// Stores limits in the stopped device in `data`, as `larder limit` did.
-fn store_limits(data: &Path, limits: [(&str, &str); 2]) -> larder_core::Result<()> {
+fn store_limits(data: &Path, limits: [(&str, &str); 3]) -> larder_core::Result<()> {
     let deps = LogDeps {
         boot_id: String::new(),
         random: larder_system::random::fill,
@@ -327,7 +327,7 @@ fn store_limits(data: &Path, limits: [(&str, &str); 2]) -> larder_core::Result<(
 }
 
 #[test]
-fn a_published_folder_passes_on_the_limits_that_its_device_lacks() {
+fn a_device_takes_the_lower_limits_of_its_published_folder() {
     in_sandboxes(
         || archives_of(&[WITHOUT_ACCOUNT]),
         |archive| {
@@ -335,7 +335,11 @@ fn a_published_folder_passes_on_the_limits_that_its_device_lacks() {
             let device = Device::of(&fixture);
             let machine = &device.machine;
             let stores = PathBuf::from(machine.path(".local/share/larder-published"));
-            let limits = [(LIMIT_UP, "2MiB/s"), (LIMIT_TOTAL, "3MiB/s")];
+            let limits = [
+                (LIMIT_DOWN, "90MiB/s"),
+                (LIMIT_UP, "2MiB/s"),
+                (LIMIT_TOTAL, "3MiB/s"),
+            ];
             store_limits(&stores.join(&names(&stores)[0]), limits).expect("they are stored");
 
             let _drive = start_server(&fixture);
@@ -345,7 +349,7 @@ fn a_published_folder_passes_on_the_limits_that_its_device_lacks() {
             machine.stop();
             let limits = machine.json(&["limit", "--data", &data_dir(machine)]);
             let rates = ["down", "up", "total"].map(|key| text(&limits[key]));
-            assert_eq!(rates, ["50MiB/s", "40MiB/s", "3MiB/s"]);
+            assert_eq!(rates, ["50MiB/s", "2MiB/s", "3MiB/s"]);
         },
     );
 }
@@ -399,7 +403,13 @@ fn a_schedule_waits_for_the_data_directory_that_has_its_journal() {
             move_sync_state(machine, &data);
             let drive = start_server(&fixture);
 
+            // The first command runs while the folder's disk is unplugged.
             let status = || machine.run(&["status"]).stdout;
+            let [scans, unplugged] = ["Scans", "unplugged"].map(|name| machine.path(name));
+            fs::rename(&scans, &unplugged).expect("the folder is moved");
+            assert!(status().contains("missing or empty"), "{}", status());
+            fs::rename(&unplugged, &scans).expect("the folder is moved back");
+
             let problem = "its sync state is in another data directory";
             assert!(status().contains(problem), "{}", status());
 

@@ -170,7 +170,7 @@ fn migrate_with(
     result
 }
 
-/// Returns the approved folder if it has been synced, but its journal is in no known place. An
+/// Returns the approved folder if it may have been synced, but its journal is in no known place. An
 /// approval does not say with which `--data` its schedule ran, so it has to wait for a command that
 /// names that directory. Without its journal, the folder could only start over.
 fn without_journal(
@@ -182,7 +182,13 @@ fn without_journal(
         folder, has_run, ..
     } = entry_for(dirs, login, approval)?;
     // The marker is a file only until a later release syncs the folder.
-    (!has_run && folder.local.join(MARKER_DIR).is_file()).then_some(folder)
+    let may_have_run = folder.local.join(MARKER_DIR).is_file() || may_be_unplugged(&folder.local);
+    (!has_run && may_have_run).then_some(folder)
+}
+
+/// Returns true if the folder is missing or empty, like a mount point without its disk.
+fn may_be_unplugged(local: &Path) -> bool {
+    !std::fs::read_dir(local).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 /// Describes the scheduled folders of `login` that wait for their journals.
@@ -190,26 +196,39 @@ pub(crate) fn waiting_schedules(login: &RegisteredServer) -> Vec<DeviceFolder> {
     let Some(dirs) = default_state_root().and_then(Directories::with_approvals) else {
         return Vec::new();
     };
-    let describe = |folder: Folder| DeviceFolder {
-        local_path: folder.local.display().to_string(),
-        remote_path: folder.remote_path(),
-        schedule_id: folder.schedule_id().map(str::to_owned),
-        state: FolderState::Failed,
-        reason: Some("its sync state is in another data directory".to_owned()),
-        next_step: Some(format!(
-            "Run `larder folders start` with the --data that its schedule had. If you no longer \
-             need the schedule, remove it from {}.",
-            dirs.config.join(APPROVALS_FILE).display()
-        )),
-    };
-
     let all: Option<Vec<OldApproval>> = read_json(&dirs.config, APPROVALS_FILE).unwrap_or_default();
     all.iter()
         .flatten()
         .filter(|approval| approval.belongs_to(login))
         .filter_map(|approval| without_journal(&dirs, login, approval))
-        .map(describe)
+        .map(|folder| describe_waiting(&folder, &dirs.config.join(APPROVALS_FILE)))
         .collect()
+}
+
+fn describe_waiting(folder: &Folder, approvals: &Path) -> DeviceFolder {
+    let (reason, step) = if may_be_unplugged(&folder.local) {
+        (
+            "the folder is missing or empty, and its sync state was not found",
+            "Run `larder folders start` with the --data that its schedule had. If the schedule has \
+             never run, put a file into the folder first.",
+        )
+    } else {
+        (
+            "its sync state is in another data directory",
+            "Run `larder folders start` with the --data that its schedule had.",
+        )
+    };
+    DeviceFolder {
+        local_path: folder.local.display().to_string(),
+        remote_path: folder.remote_path(),
+        schedule_id: folder.schedule_id().map(str::to_owned),
+        state: FolderState::Failed,
+        reason: Some(reason.to_owned()),
+        next_step: Some(format!(
+            "{step} If you no longer need the schedule, remove it from {}.",
+            approvals.display()
+        )),
+    }
 }
 
 /// Hands `approvals` over to the device in `data`. Returns the device's unit if it was enabled.

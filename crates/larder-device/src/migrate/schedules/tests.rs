@@ -27,6 +27,8 @@ impl Home {
             std::fs::create_dir_all(folder).expect("the folder is created");
         }
 
+        std::fs::create_dir_all(home.join("Scans/2026")).expect("the folder is created");
+
         let state_roots = ["default", "chosen"].map(|name| home.join(name));
         let home = Self {
             _temp: temp,
@@ -253,9 +255,26 @@ fn a_folder_that_was_set_up_again_stays_as_it_is() {
 }
 
 #[test]
+fn a_folder_that_has_never_run_waits_only_until_its_disk_is_back() {
+    let home = Home::new();
+    home.enable_old_unit();
+    let local = home.dirs.home.join("Scans");
+    for missing in [local.join("2026"), local.clone()] {
+        std::fs::remove_dir(missing).expect("the folder is removed");
+        home.migrate().expect("the approval waits");
+        assert!(home.approvals_file().exists() && home.entries().is_empty());
+    }
+
+    std::fs::create_dir_all(local.join("2026")).expect("the folder is created");
+    home.migrate().expect("the approval is migrated");
+    home.assert_migrated();
+}
+
+#[test]
 fn the_journal_is_found_behind_a_symlink_to_a_missing_disk() {
     let home = Home::new();
     let local = home.dirs.home.join("disk/scans");
+    std::fs::remove_dir_all(home.dirs.home.join("Scans")).expect("the folder is removed");
     symlink("disk/scans", home.dirs.home.join("Scans")).expect("the link is created");
     let state_root = &home.dirs.state_roots[1];
     let pair = SyncPair::new(state_root, URL, "1234/scans", &local);
