@@ -1,6 +1,8 @@
 // Editing text files: locking, concurrent users and applications, and offline edits.
 
 import { readFile } from "node:fs/promises";
+import { blake3 } from "@noble/hashes/blake3.js";
+import { bytesToHex, utf8ToBytes } from "@noble/hashes/utils.js";
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
 import { holdRequests, logIn, routeFirst } from "./browser.mjs";
@@ -179,6 +181,31 @@ test("unsaved text whose file has left the project is saved where only its autho
   await expect(page.getByRole("textbox", { name: "letter (2).txt" })).toHaveValue("Dear doctor");
   await expect(page).toHaveURL(/\/p\/private\?open=/);
   expect((await server.json("/api/projects/home/entries")).items).toEqual([]);
+});
+
+test("unsaved text of version 0.1.0 is saved, and replaces only content that its author saw", async ({
+  server,
+  anna,
+  openAs,
+}) => {
+  await server.put("letter.txt", "Dear");
+  await server.put("list.txt", "someone else's list");
+  const page = await openAs(anna, "/p/home", { hasWorker: false });
+  const project = (await server.json("/api/projects/home")).id;
+  const replaces = [bytesToHex(blake3(utf8ToBytes("Dear")))];
+  await page.evaluate(
+    (drafts) =>
+      drafts.forEach((draft, index) => (localStorage[`draft/anna:0.${index}`] = JSON.stringify(draft))),
+    ["letter.txt", "list.txt"].map((path) => ({ project, path, replaces, content: "Dear Jürgen" })),
+  );
+  await page.reload();
+
+  await expect.poll(() => server.text("letter.txt")).toBe("Dear Jürgen");
+  await expect(page.getByText("Your text is in “list.txt” in private")).toBeVisible();
+  const copy = await server.send("GET", "/api/projects/private/files/list.txt", { by: anna });
+  expect(await copy.text()).toBe("Dear Jürgen");
+  expect(await server.text("list.txt")).toBe("someone else's list");
+  await expect.poll(() => page.evaluate(() => JSON.stringify(localStorage))).not.toContain("draft/");
 });
 
 test("text that the server rejects can be downloaded", async ({ server, openEditor }) => {

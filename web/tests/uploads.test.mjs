@@ -297,6 +297,48 @@ test("uploads survive a reload, an expired session and a lost connection", async
   await expectUploaded("Film");
 });
 
+test("an upload that was interrupted in version 0.1.0 continues", async ({
+  folder,
+  openFolder,
+  expectUploaded,
+}) => {
+  await write(folder, "Film/Day/film.mp4", randomBytes(100_000));
+  const page = await openFolder("/", { hasWorker: false });
+  await page.route("**/api/tus*", (route) => route.abort());
+  await drop(folder, page, "Film");
+  await expect.poll(() => rewriteAsFirstRelease(page)).toBe(1);
+  // The running upload would store its batch again.
+  await page.reload();
+  await expect(panel(page).getByText("1 upload was interrupted")).toBeVisible();
+  await page.unroute("**/api/tus*");
+  expect(await rewriteAsFirstRelease(page)).toBe(1);
+
+  await page.reload();
+  await recordUploadPanel(page);
+  await page.getByRole("button", { name: "Continue" }).click();
+  await expectUploadPanel(page, { title: "Added 1 file" });
+  await expectUploaded("Film");
+});
+
+/** Leaves only the fields of version 0.1.0 in the stored batches, and returns how many files those have left. */
+function rewriteAsFirstRelease(page) {
+  return page.evaluate(async () => {
+    const result = (request) => new Promise((resolve) => (request.onsuccess = () => resolve(request.result)));
+    const database = await result(indexedDB.open("uploads", 1));
+    const store = database.transaction("left", "readwrite").objectStore("left");
+    let files = 0;
+    for (const { id, target, names, handles, count, user, tab, seen } of await result(store.getAll())) {
+      const { project, path, name } = target;
+      await result(
+        store.put({ id, target: { project, path, name }, names, handles, count, user, tab, seen }),
+      );
+      files += count;
+    }
+    database.close();
+    return files;
+  });
+}
+
 test("a session that expires during an upload does not trigger the browser's login prompt", async ({
   server,
   anna,

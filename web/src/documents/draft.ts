@@ -62,6 +62,14 @@ async function findPrivatePlace(): Promise<string> {
   return project;
 }
 
+/** Returns the ID of the file at the draft's path, unless its content shows that it may be another file. */
+async function findSeenFile({ project, path, replaces }: StoredDraft): Promise<string | undefined> {
+  const request = { params: { project }, body: { paths: [path] } };
+  const [entry] = (await api.post("/api/projects/{project}/entries/lookup", request)).items;
+  if (entry?.type !== "file") return undefined;
+  return replaces.includes(entry.hash ?? hashOf(await fetchContent(project, path))) ? entry.id : undefined;
+}
+
 export interface Draft {
   /** `undefined` until the first edit. */
   state: () => "unsaved" | "saved" | undefined;
@@ -128,6 +136,7 @@ export function createDraft(
 
   /** Updates the path of the file. Returns false if the file is no longer in its project. */
   async function locate(): Promise<boolean> {
+    data.id ??= await findSeenFile(data);
     if (!data.id) return false;
     const request = { params: { project: data.project }, body: { ids: [data.id] } };
     const [entry] = (await api.post("/api/projects/{project}/entries/lookup", request)).items;

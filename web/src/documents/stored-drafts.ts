@@ -6,7 +6,7 @@ import { me } from "../session/session";
 /** The record in localStorage, which `draft-cipher.ts` reads and writes. */
 export interface StoredDraft {
   project: string;
-  /** The file's ID. A draft without one is saved like a draft whose file is gone. */
+  /** The file's ID. Absent in the drafts of version 0.1.0. */
   id?: string;
   /** Where the file was last seen. Only the ID determines where the draft is saved. */
   path: string;

@@ -943,8 +943,8 @@ export const features: FeatureTexts = {
       rejected: (name) => `„${name}“ lässt sich nicht speichern`,
       download: "Deinen Text herunterladen",
       rescued: (name, folder) =>
-        `Die Datei wurde gelöscht oder in ein anderes Projekt verschoben. Dein Text ist in „${name}“ in ${folder}, wo nur du ihn lesen kannst.`,
-      gone: "Die Datei wurde gelöscht oder in ein anderes Projekt verschoben, und du hast keinen Ordner, den nur du lesen kannst.",
+        `Die Datei wurde gelöscht, ersetzt oder in ein anderes Projekt verschoben. Dein Text ist in „${name}“ in ${folder}, wo nur du ihn lesen kannst.`,
+      gone: "Die Datei wurde gelöscht, ersetzt oder in ein anderes Projekt verschoben, und du hast keinen Ordner, den nur du lesen kannst.",
     },
     discard: {
       title: "Ungespeicherten Text verwerfen?",

@@ -939,8 +939,8 @@ export const features = {
       rejected: (name: string) => `“${name}” cannot be saved`,
       download: "Download your text",
       rescued: (name: string, folder: string) =>
-        `The file was deleted or moved to another project. Your text is in “${name}” in ${folder}, where only you can read it.`,
-      gone: "The file was deleted or moved to another project, and you have no folder that only you can read.",
+        `The file was deleted, replaced or moved to another project. Your text is in “${name}” in ${folder}, where only you can read it.`,
+      gone: "The file was deleted, replaced or moved to another project, and you have no folder that only you can read.",
     },
     discard: {
       title: "Discard unsaved text?",
