@@ -67,7 +67,11 @@ impl GuestPage {
             {
                 page.replace_range(start..end, &format!("<noscript>{FALLBACK}"));
             }
+            let cookie = response.headers().get(header::SET_COOKIE).cloned();
             response = (response.status(), PageKind::App.headers(), page).into_response();
+            if let Some(cookie) = cookie {
+                response.headers_mut().append(header::SET_COOKIE, cookie);
+            }
         }
         response
             .headers_mut()

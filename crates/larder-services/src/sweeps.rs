@@ -12,8 +12,9 @@ use larder_core::{Error, ErrorKind, ProjectNumber, Result, existing, stop};
 use larder_store::catalog::RecordTable;
 
 /// The tables whose records can be removed as soon as they expire.
-const EXPIRING_TABLES: [RecordTable; 3] = [
+const EXPIRING_TABLES: [RecordTable; 4] = [
     RecordTable::Audit,
+    RecordTable::Guards,
     RecordTable::SavedResponses,
     RecordTable::Invites,
 ];
@@ -57,9 +58,9 @@ impl Services {
         ])
     }
 
-    /// Removes expired audit log events, idempotent responses and invitations. Returns false if
-    /// more may remain, since a single user can create millions of these in an hour. In that case,
-    /// call again after a pause.
+    /// Removes expired audit log events, idempotent responses, counted downloads and invitations.
+    /// Returns false if more may remain, since a single user can create millions of these in an
+    /// hour. In that case, call again after a pause.
     pub fn remove_expired_records(&self) -> Result<bool> {
         let mut are_all_removed = true;
         for table in EXPIRING_TABLES {

@@ -404,27 +404,57 @@ fn a_link_shows_the_uploads_that_arrive_behind_it() {
 }
 
 #[test]
-fn a_used_up_link_finishes_its_download_but_does_not_repeat_it() {
+fn only_the_recipient_of_a_used_up_link_can_finish_a_download() {
     let env = TestEnv::new();
     let server = start(&env);
     let (_, link) = share(&env, &["home/d/inbox", "--downloads", "1"]);
     let file = format!("{link}/tax");
-    let status = |range: &str| get(&server, &file, &[("Range", range)]).status;
+    let curl = ("User-Agent", "curl");
 
-    assert_eq!(status("bytes=0-6"), 206);
+    // The server sends every byte, but any number of them may get lost, several times over.
+    assert_eq!(get(&server, &file, &[curl]).body, b"tax return");
     assert_eq!(own_links(&server)[0]["inactive"], true);
-    let restarted = get(&server, &file, &[]);
-    assert_eq!(restarted.body, b"tax return", "it was interrupted");
+    for start in [0, 1, 1, 7] {
+        let range = format!("bytes={start}-");
+        let rest = get(&server, &file, &[curl, ("Range", &range)]);
+        assert_eq!(rest.body, &b"tax return"[start..], "{range}");
+    }
 
-    assert_eq!(get(&server, &file, &[]).status, 404);
-    assert_eq!(status("bytes=0-"), 404);
-    assert_eq!(status("bytes=1-"), 404);
-    assert_eq!(status("bytes=7-"), 206, "the last bytes may have got lost");
-    assert_eq!(status("bytes=4-6"), 404, "parts do not add up to the file");
+    server.stop();
+    let server = env.start();
+    let rest = get(&server, &file, &[curl, ("Range", "bytes=4-")]);
+    assert_eq!(rest.body, b"return", "after a restart");
+
+    for range in ["bytes=0-", "bytes=1-", "bytes=9-"] {
+        let headers = [("User-Agent", "a phone"), ("Range", range)];
+        assert_eq!(get(&server, &file, &headers).status, 404, "{range}");
+    }
     for name in ["tax", "missing"] {
         let problem = get(&server, &format!("{link}/{name}"), &[PROBLEM]).json();
         assert_eq!(problem["code"], "link-expired", "{name}");
     }
+    server.stop();
+}
+
+#[test]
+fn each_browser_at_one_address_is_a_recipient_of_its_own() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let (_, link) = share(&env, &["home/d/inbox/tax", "--downloads", "2"]);
+    let [first, second, third] = [(); 3].map(|()| {
+        let page = get(&server, &link, &[("Accept", "text/html")]);
+        let cookie = page.header("set-cookie").expect("there is a cookie");
+        let (cookie, _) = cookie.split_once(';').expect("the cookie has attributes");
+        cookie.to_owned()
+    });
+    let file = format!("{link}/tax");
+    let status = |cookie: &str| get(&server, &file, &[("Cookie", cookie)]).status;
+
+    assert_eq!([status(&first), status(&first)], [200, 200]);
+    assert_eq!(own_links(&server)[0]["downloads"], 1);
+    assert_eq!([status(&second), status(&third)], [200, 404]);
+    assert_eq!(get(&server, &file, &[]).status, 404, "without a cookie");
+    assert_eq!([status(&first), status(&second)], [200, 200]);
     server.stop();
 }
 

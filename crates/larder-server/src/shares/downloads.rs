@@ -1,129 +1,74 @@
 //! Counts the downloads of share links.
 //!
-//! A download counts once more than half of the file has been sent, so previewing the first bytes
-//! does not count. All requests from one address for the same content within a day count as a
-//! single download, so that clients can resume it or fetch several ranges in parallel. A cookie lets
-//! a browser keep its first address when it changes networks. Partial transfers through a link are
-//! added up until they amount to a download, whatever their address and content, because a file's
-//! bytes are also available in the archive of each folder above it.
+//! A download is one content for one [recipient](super::recipients). Once it has been counted, that
+//! recipient gets any part of the content for a day, even from a used-up link. The server cannot know
+//! which of the bytes that it has sent have arrived, so it does not try to tell a retry from a
+//! repetition.
 //!
-//! Once a link is used up, a client can finish its download, but cannot repeat it.
+//! A download counts once more than half of the file has been sent, so previewing the first bytes
+//! does not count. All uncounted downloads of a link share that half, whatever their recipient and
+//! content, because a file's bytes are also available in the archive of each folder above it. So
+//! nobody gets a whole file without being counted.
 
 use super::progress::{Progress, sent_range};
-use crate::auth::cookie;
-use crate::auth::login_limiter::network;
+use super::recipients::Recipient;
 use axum::BoxError;
 use axum::body::Body;
 use futures_util::stream::try_unfold;
 use http::header::{self, HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
-use larder_core::{Result, Timestamp};
-use larder_drive::{Clock, KeyedLocks};
-use larder_policy::Tick;
-use larder_services::{Services, ShareLink};
-use larder_system::clock::tick;
+use larder_core::Result;
+use larder_services::ShareLink;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long a download can be resumed after it was counted.
-const RESUME_WINDOW: Duration = Duration::from_secs(24 * 3600);
-/// The maximum number of remembered downloads. On overflow, all are forgotten and would be counted
-/// again.
+/// The maximum number of entries in each table of a [`DownloadCounter`]. A full table is emptied.
 const MAX_TRACKED_DOWNLOADS: usize = 10_000;
-/// The name of the cookie that holds the address from which a browser began its downloads.
-const COOKIE: &str = "larder-download";
 
 type Hash = [u8; 32];
 
 /// Identifies the download that a response belongs to.
 #[derive(Clone, Copy)]
-pub(crate) struct DownloadKey {
+pub(super) struct DownloadKey {
     /// A hash of the link.
     link: Hash,
-    /// A hash of the link and the content.
-    content: Hash,
-    /// A hash of the link, the content and the client's address.
-    client: Hash,
+    /// A hash of the link, the content and the recipient.
+    pub(super) id: Hash,
 }
 
-/// Tracks the downloads that have been counted, and the bytes sent toward uncounted downloads.
+/// Tracks the bytes that have been sent, to decide when a download counts.
 #[derive(Default)]
-pub(crate) struct DownloadCounter {
-    /// When each download was counted, keyed by [`DownloadKey::client`].
-    counted_at: Mutex<HashMap<Hash, Tick>>,
-    /// The bytes sent since the last counted download, keyed by [`DownloadKey::link`] and by
-    /// [`DownloadKey::content`].
-    sent_bytes: Mutex<HashMap<Hash, u64>>,
-    /// What each client has been sent, keyed by [`DownloadKey::client`].
+pub(super) struct DownloadCounter {
+    /// The bytes of each uncounted download, keyed by [`DownloadKey::id`].
+    uncounted_by_download: Mutex<HashMap<Hash, u64>>,
+    /// The bytes of all uncounted downloads of a link, keyed by [`DownloadKey::link`].
+    uncounted_by_link: Mutex<HashMap<Hash, u64>>,
+    /// What the recipients of parcels have been sent, keyed by [`DownloadKey::id`].
     progress: Mutex<HashMap<Hash, Progress>>,
-    /// Serializes the counting for each link.
-    locks: KeyedLocks,
 }
 
-/// Returns the download that a response belongs to, or `None` for a page.
-pub(crate) fn download_key(
+/// Returns true if the response with these headers has a file or an archive, and not a page.
+pub(super) fn is_download(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::CONTENT_DISPOSITION)
+}
+
+/// Returns the download that the response with these `headers` belongs to.
+pub(super) fn download_key(
     link: &ShareLink,
-    client: IpAddr,
+    recipient: Recipient,
     headers: &HeaderMap,
-) -> Option<DownloadKey> {
-    // Only responses for files and archives have a Content-Disposition header.
-    if !headers.contains_key(header::CONTENT_DISPOSITION) {
-        return None;
-    }
+) -> DownloadKey {
     let etag = headers
         .get(header::ETAG)
         .map_or(&b""[..], HeaderValue::as_bytes);
-    Some(DownloadKey::new(&link.key, etag, client))
-}
-
-/// Returns the address from which this browser began to download from `link`, if it has.
-pub(crate) fn first_address(
-    services: &Services,
-    link: &ShareLink,
-    request_headers: &HeaderMap,
-) -> Option<IpAddr> {
-    cookie::values(request_headers, COOKIE).find_map(|value| {
-        let plain = services
-            .cipher()
-            .ok()?
-            .decrypt(&cookie_context(link), value)?;
-        let (address, expiry): (IpAddr, Timestamp) = serde_json::from_slice(&plain).ok()?;
-        (Clock::system().now() < expiry).then_some(address)
-    })
-}
-
-/// Returns the `Set-Cookie` value that [`first_address`] reads, for the link at the URL path `path`.
-/// Returns `None` if the server's encryption key is unavailable.
-pub(crate) fn address_cookie(
-    services: &Services,
-    link: &ShareLink,
-    path: &str,
-    address: IpAddr,
-) -> Option<String> {
-    let max_age_s = RESUME_WINDOW.as_secs();
-    let expiry = Timestamp::new(Clock::system().now().secs() + max_age_s as i64, 0);
-    let plain = serde_json::to_vec(&(address, expiry)).expect("plain values always serialize");
-    let value = services
-        .cipher()
-        .ok()?
-        .encrypt(&cookie_context(link), &plain);
-    // `Lax`, because the link may have been opened from another site, such as a webmail.
-    Some(format!(
-        "{COOKIE}={value}; Path={path}; Max-Age={max_age_s}; HttpOnly; SameSite=Lax"
-    ))
-}
-
-fn cookie_context(link: &ShareLink) -> String {
-    format!("downloads of link {}", link.id)
+    DownloadKey::new(&link.key, etag, recipient)
 }
 
 /// Turns a request for several ranges into a request for the whole file, as RFC 9110 § 14.2 allows.
 /// The headers of a multipart response lack the file's size, so a few bytes would count as a
 /// complete download.
-pub(crate) fn ignore_multiple_ranges(request_headers: &mut HeaderMap) {
+pub(super) fn ignore_multiple_ranges(request_headers: &mut HeaderMap) {
     let ranges = request_headers.get_all(header::RANGE);
     if ranges.iter().any(|range| range.as_bytes().contains(&b',')) {
         request_headers.remove(header::RANGE);
@@ -131,7 +76,7 @@ pub(crate) fn ignore_multiple_ranges(request_headers: &mut HeaderMap) {
 }
 
 /// Returns the full size of the file in a response, or 0 if the headers do not give it.
-pub(crate) fn file_size(headers: &HeaderMap) -> u64 {
+pub(super) fn file_size(headers: &HeaderMap) -> u64 {
     let text = |name| {
         headers
             .get(name)
@@ -145,22 +90,27 @@ pub(crate) fn file_size(headers: &HeaderMap) -> u64 {
 }
 
 impl DownloadKey {
-    fn new(link: &[u8], etag: &[u8], client: IpAddr) -> Self {
-        let content = *blake3::hash(&[link, etag].concat()).as_bytes();
-        let client = network(client).to_string();
+    fn new(link: &[u8], etag: &[u8], recipient: Recipient) -> Self {
         Self {
             link: *blake3::hash(link).as_bytes(),
-            content,
-            client: *blake3::hash(&[&content, client.as_bytes()].concat()).as_bytes(),
+            id: *blake3::hash(&[link, &recipient.0[..], etag].concat()).as_bytes(),
         }
     }
+}
+
+/// Returns the value of `key`, which is added if necessary.
+fn bounded_entry<T: Default>(table: &mut HashMap<Hash, T>, key: Hash) -> &mut T {
+    if table.len() >= MAX_TRACKED_DOWNLOADS && !table.contains_key(&key) {
+        table.clear();
+    }
+    table.entry(key).or_default()
 }
 
 impl DownloadCounter {
     /// Wraps `body` so that it calls `count` once the link's uncounted bytes exceed half of a file
     /// of `size_bytes`. If `count` returns false, because other downloads have used up the link,
     /// the body fails at that point.
-    pub(crate) fn counting_body<C, F>(
+    pub(super) fn counting_body<C, F>(
         self: Arc<Self>,
         body: Body,
         download: DownloadKey,
@@ -182,18 +132,16 @@ impl DownloadCounter {
                     return Ok(None);
                 };
 
-                if !downloads.is_counted(&download) {
-                    // The download of another file resets the link's sum, but not this file's.
-                    let length = bytes.len() as u64;
-                    let link_bytes = downloads.add_sent_bytes(download.link, length);
-                    let content_bytes = downloads.add_sent_bytes(download.content, length);
-                    if link_bytes.max(content_bytes) > size_bytes / 2
+                if count.is_some() {
+                    let link_bytes = downloads.add_uncounted(&download, bytes.len() as u64);
+                    if link_bytes > size_bytes / 2
                         && let Some(count) = count.take()
                     {
                         let is_allowed = count().await?;
                         if !is_allowed {
                             return Err(BoxError::from("the link has no downloads left"));
                         }
+                        downloads.remove_uncounted(&download);
                     }
                 }
                 Ok(Some((bytes, (body, count))))
@@ -202,9 +150,9 @@ impl DownloadCounter {
         Body::from_stream(try_unfold((body, Some(count)), next))
     }
 
-    /// Wraps `body` so that it calls `on_complete` once the client has been sent the whole file,
+    /// Wraps `body` so that it calls `on_complete` once the recipient has been sent the whole file,
     /// including bytes from earlier responses. `headers` are this response's headers.
-    pub(crate) fn notify_when_complete(
+    pub(super) fn notify_when_complete(
         self: Arc<Self>,
         body: Body,
         download: DownloadKey,
@@ -213,7 +161,6 @@ impl DownloadCounter {
     ) -> Body {
         let size_bytes = file_size(headers);
         let mut unsent = sent_range(headers, size_bytes);
-        self.begin_response(&download);
         // An empty file has no frame that could trigger the call.
         if size_bytes == 0 {
             on_complete();
@@ -223,12 +170,11 @@ impl DownloadCounter {
             let sent = unsent.start..unsent.start.saturating_add(bytes);
             unsent.start = sent.end;
 
-            let is_complete = match self.progress.lock().get_mut(&download.client) {
-                Some(progress) => {
-                    progress.add(sent);
-                    progress.is_complete(size_bytes)
-                }
-                None => false,
+            let is_complete = {
+                let mut table = self.progress.lock();
+                let progress = bounded_entry(&mut table, download.id);
+                progress.add(sent);
+                progress.is_complete(size_bytes)
             };
             if is_complete && unsent.is_empty() {
                 on_complete();
@@ -237,90 +183,24 @@ impl DownloadCounter {
         }))
     }
 
-    /// Makes sure that a download has a [`Progress`], and that it is not from an earlier day's
-    /// download of the same content.
-    fn begin_response(&self, download: &DownloadKey) {
-        let mut counted_at = self.counted_at.lock();
-        let mut progress = self.progress.lock();
-        let counted = counted_at.get(&download.client);
-        if counted.is_some_and(|at| tick().since(*at) >= RESUME_WINDOW) {
-            counted_at.remove(&download.client);
-            progress.remove(&download.client);
-        }
-        if progress.len() >= MAX_TRACKED_DOWNLOADS {
-            counted_at.clear();
-            progress.clear();
-        }
-        progress.entry(download.client).or_default();
-    }
+    /// Adds the sent bytes of an uncounted download, and returns the new total of its link.
+    fn add_uncounted(&self, key: &DownloadKey, bytes: u64) -> u64 {
+        let mut by_download = self.uncounted_by_download.lock();
+        *bounded_entry(&mut by_download, key.id) += bytes;
 
-    /// Adds sent bytes to one of the hashes in a [`DownloadKey`], and returns the new total.
-    fn add_sent_bytes(&self, key: Hash, bytes: u64) -> u64 {
-        let mut sent = self.sent_bytes.lock();
-        if sent.len() >= MAX_TRACKED_DOWNLOADS {
-            sent.clear();
-        }
-        let total = sent.entry(key).or_default();
-        *total = total.saturating_add(bytes);
+        let mut by_link = self.uncounted_by_link.lock();
+        let total = bounded_entry(&mut by_link, key.link);
+        *total += bytes;
         *total
     }
 
-    /// Returns true if this download was counted within the last day.
-    pub(crate) fn is_counted(&self, download: &DownloadKey) -> bool {
-        self.counted_at
-            .lock()
-            .get(&download.client)
-            .is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
-    }
-
-    /// Returns true if a used-up link may send the response with these `headers`, because it
-    /// continues a counted download. Only a response that `has_body` uses up any allowance.
-    pub(crate) fn admit_resumption(
-        &self,
-        download: &DownloadKey,
-        headers: &HeaderMap,
-        has_body: bool,
-    ) -> bool {
-        if !self.is_counted(download) {
-            return false;
+    /// Takes the bytes of a download that has been counted out of its link's total. The bytes of
+    /// other downloads stay, or each count would let a slow recipient have another half of the file.
+    fn remove_uncounted(&self, key: &DownloadKey) {
+        let own_bytes = self.uncounted_by_download.lock().remove(&key.id);
+        if let Some(total) = self.uncounted_by_link.lock().get_mut(&key.link) {
+            *total = total.saturating_sub(own_bytes.unwrap_or_default());
         }
-        let size_bytes = file_size(headers);
-        let range = sent_range(headers, size_bytes);
-        match self.progress.lock().get_mut(&download.client) {
-            Some(progress) if has_body => progress.admit(range, size_bytes),
-            Some(progress) => progress.clone().admit(range, size_bytes),
-            None => false,
-        }
-    }
-
-    /// Counts a download for the link `link_id` by calling `count`, unless it has already been
-    /// counted. Returns false if `count` rejects it. Blocks.
-    ///
-    /// # Errors
-    /// Errors from `count`; `Unavailable` if the request was canceled first.
-    pub(crate) fn count_once(
-        &self,
-        link_id: &str,
-        download: DownloadKey,
-        count: impl FnOnce() -> Result<bool>,
-    ) -> Result<bool> {
-        let _lock = self.locks.lock(link_id)?;
-        if self.is_counted(&download) {
-            return Ok(true);
-        }
-        if !count()? {
-            return Ok(false);
-        }
-        let mut counted_at = self.counted_at.lock();
-        if counted_at.len() >= MAX_TRACKED_DOWNLOADS {
-            counted_at.clear();
-        }
-        counted_at.insert(download.client, tick());
-
-        let mut sent_bytes = self.sent_bytes.lock();
-        sent_bytes.remove(&download.link);
-        sent_bytes.remove(&download.content);
-        Ok(true)
     }
 }
 
@@ -329,65 +209,37 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    #[test]
-    fn concurrent_range_requests_count_once() {
-        let downloads = DownloadCounter::default();
-        let left = AtomicU64::new(1);
-        let count = || {
-            let taken = left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
-                left.checked_sub(1)
-            });
-            Ok(taken.is_ok())
-        };
-        let key = |content: u8| DownloadKey::new(b"link", &[content], IpAddr::from([10, 0, 0, 1]));
-        let start_download = |content: u8| {
-            downloads
-                .count_once("0123", key(content), count)
-                .expect("it is counted")
-        };
-        let results: Vec<bool> = std::thread::scope(|scope| {
-            let parts: Vec<_> = (0..8).map(|_| scope.spawn(|| start_download(1))).collect();
-            parts
-                .into_iter()
-                .map(|part| part.join().expect("no panic"))
-                .collect()
-        });
-        assert_eq!(results, [true; 8]);
-        assert!(
-            !start_download(2) && start_download(1),
-            "no download is left for other content"
-        );
-    }
-
-    #[test]
-    fn partial_transfers_add_up_across_addresses() {
+    /// Sends `bytes` of a file of 100 bytes to each recipient in turn, through a link that allows
+    /// `limit` downloads. Returns which responses were complete, and how many asked to be counted.
+    fn send(limit: u64, responses: &[(u8, usize)]) -> (Vec<bool>, u64) {
         let downloads = Arc::new(DownloadCounter::default());
-        let counted = Arc::new(AtomicU64::new(0));
+        let counts = Arc::new(AtomicU64::new(0));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("the runtime starts");
-        let fetch = |address: u8, bytes: usize| {
-            let key = DownloadKey::new(b"link", b"content", IpAddr::from([10, 0, 0, address]));
-            let (counter, counted) = (downloads.clone(), counted.clone());
-            let count = move || async move {
-                counter.count_once("0123", key, || {
-                    Ok(counted.fetch_add(1, Ordering::SeqCst) == 0)
-                })
-            };
-            let body =
-                downloads
-                    .clone()
-                    .counting_body(Body::from(vec![0_u8; bytes]), key, 100, count);
-            runtime.block_on(body.collect()).is_ok()
-        };
-        assert!(fetch(1, 50));
-        assert_eq!(
-            counted.load(Ordering::SeqCst),
-            0,
-            "a preview does not count"
-        );
-        assert!(fetch(2, 50) && fetch(2, 100));
-        assert_eq!(counted.load(Ordering::SeqCst), 1);
-        assert!(fetch(1, 50) && !fetch(3, 50), "no download is left");
+
+        let mut outcomes = Vec::new();
+        for &(recipient, bytes) in responses {
+            let key = DownloadKey::new(b"link", b"content", Recipient([recipient; 32]));
+            let counts = counts.clone();
+            let count = move || async move { Ok(counts.fetch_add(1, Ordering::SeqCst) < limit) };
+            let body = Body::from(vec![0_u8; bytes]);
+            let body = downloads.clone().counting_body(body, key, 100, count);
+            outcomes.push(runtime.block_on(body.collect()).is_ok());
+        }
+        (outcomes, counts.load(Ordering::SeqCst))
+    }
+
+    #[test]
+    fn a_preview_does_not_count_even_after_a_download() {
+        assert_eq!(send(2, &[(1, 50)]), (vec![true], 0));
+        assert_eq!(send(2, &[(1, 100), (2, 50)]), (vec![true, true], 1));
+    }
+
+    #[test]
+    fn uncounted_recipients_share_half_of_a_file() {
+        assert_eq!(send(1, &[(1, 50), (2, 1)]), (vec![true, true], 1));
+        let (outcomes, _) = send(1, &[(1, 50), (2, 100), (1, 50), (3, 1)]);
+        assert_eq!(outcomes, [true, true, false, false]);
     }
 }

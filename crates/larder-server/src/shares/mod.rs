@@ -4,8 +4,8 @@
 //!
 //! - `password` prompts for a link's password, and recognizes browsers that have already entered
 //!   it.
-//! - `downloads` counts downloads for links that have a download limit, and `progress` decides
-//!   what a used-up link still sends.
+//! - `downloads` counts downloads for links that have a download limit, `recipients` tells their
+//!   clients apart, and `progress` notices when a parcel has been sent.
 //! - `upload_page` accepts uploads into a folder whose contents stay hidden, and `multipart` parses
 //!   them.
 
@@ -13,6 +13,7 @@ mod downloads;
 mod multipart;
 mod password;
 mod progress;
+mod recipients;
 mod upload_page;
 
 use super::auth::basic::Auth;
@@ -37,6 +38,7 @@ use larder_services::{Caller, ShareLink, ShareTarget, unknown_link};
 use larder_system::base_path::BasePath;
 use larder_system::clock::format_day;
 use password::{LinkPasswords, is_password_submission};
+use recipients::Recipient;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracing::Span;
@@ -299,54 +301,63 @@ impl Shares {
         link: &Arc<ShareLink>,
         address: IpAddr,
     ) -> Result<Response> {
-        let services = self.auth.services();
-        let is_get = request.method() == Method::GET;
         let (mut parts, _) = request.into_parts();
-        let first_address = downloads::first_address(services, link, &parts.headers);
-        let address = first_address.unwrap_or(address);
+        let Some(downloads_left) = link.downloads_left else {
+            return reject_missing(self.service.show(parts, shared).await.map(Body::new));
+        };
+
+        let services = self.auth.services();
+        let is_get = parts.method == Method::GET;
+        let known = Recipient::from_cookie(services, link, &parts.headers);
+        let by_address = Recipient::from_address(address, &parts.headers);
         let base = BasePath::from_request(&parts.extensions);
         let link_path = format!("{base}{PREFIX}/{}", secret_in_path(parts.uri.path()));
-        if link.downloads_left.is_some() {
-            downloads::ignore_multiple_ranges(&mut parts.headers);
-        }
-        let mut response = self.service.show(parts, shared).await.map(Body::new);
+        downloads::ignore_multiple_ranges(&mut parts.headers);
+        let response = self.service.show(parts, shared).await.map(Body::new);
 
-        // A link that is used up only lets its recipients finish their downloads.
-        let download_key = downloads::download_key(link, address, response.headers());
-        if link.downloads_left == Some(0) {
-            let is_admitted = download_key.is_some_and(|download| {
-                self.downloads
-                    .admit_resumption(&download, response.headers(), is_get)
-            });
-            if !is_admitted {
-                return Err(unknown_link());
+        let is_download = downloads::is_download(response.headers());
+        let recipient = match known {
+            Some(recipient) => recipient,
+            None if is_download => by_address,
+            None => Recipient::generate(self.auth.random),
+        };
+        let download = downloads::download_key(link, recipient, response.headers());
+        let is_counted = is_download && {
+            let (services, link) = (services.clone(), link.clone());
+            let queue = self.service.queue(&link.id);
+            let is_counted = move || services.shares().is_counted(&link, &download.id);
+            queue.call(is_counted).await?
+        };
+
+        // A link that is used up serves only the downloads that it has counted.
+        if downloads_left == 0 && !is_counted {
+            return Err(unknown_link());
+        }
+        let mut response = reject_missing(response)?;
+
+        if is_download && is_get {
+            if !is_counted {
+                response = self.count_download(response, download, link);
+            }
+            // A parcel's download must be counted before it expires, because counting fails
+            // afterward, so this wrapper goes around the counting one.
+            if link.is_parcel() {
+                response = self.expire_when_sent(response, download, link);
             }
         }
-        if response.status() == StatusCode::NOT_FOUND {
-            return Err(Error::not_found("not found"));
-        }
 
-        let download = match download_key {
-            Some(download) if is_get && link.downloads_left.is_some() => download,
-            _ => return Ok(response),
-        };
-        if !self.downloads.is_counted(&download) {
-            response = self.count_download(response, download, link);
-        }
-        if first_address.is_none()
-            && let Some(cookie) = downloads::address_cookie(services, link, &link_path, address)
+        // A client that gets an error keeps its ID, because it may be about to retry its download.
+        if response.status().is_success()
+            && let Some(cookie) = recipient.cookie(services, link, &link_path)
         {
             response = (AppendHeaders([(header::SET_COOKIE, cookie)]), response).into_response();
         }
-
-        // A parcel is a one-time link. Its download must be counted before it expires, because
-        // counting fails afterward, so this wrapper goes around the counting one.
-        Ok(self.track_progress(response, download, link))
+        Ok(response)
     }
 
-    /// Wraps a response so that its bytes count toward the client's download. A parcel (a one-time
-    /// link) expires once the client has received the whole file.
-    fn track_progress(
+    /// Wraps a response so that a parcel (a one-time link) expires once its recipient has been sent
+    /// the whole file.
+    fn expire_when_sent(
         &self,
         response: Response,
         download: DownloadKey,
@@ -362,9 +373,6 @@ impl Shares {
             download,
             &parts.headers,
             move || {
-                if !link.is_parcel() {
-                    return;
-                }
                 let services = services.clone();
                 let link = link.clone();
                 // If this fails, the parcel still expires at its regular time.
@@ -384,22 +392,25 @@ impl Shares {
         link: &Arc<ShareLink>,
     ) -> Response {
         let services = self.auth.services().clone();
-        let downloads = self.downloads.clone();
         let link = link.clone();
         let queue = self.service.queue(&link.id);
         let count = move || async move {
             queue
-                .call(move || {
-                    downloads.count_once(&link.id, download, || {
-                        services.shares().count_download(&link)
-                    })
-                })
+                .call(move || services.shares().count_download(&link, &download.id))
                 .await
         };
         let size_bytes = downloads::file_size(response.headers());
         let downloads = self.downloads.clone();
         response.map(|body| downloads.counting_body(body, download, size_bytes, count))
     }
+}
+
+/// Turns a response with the status 404 into an error, so that it gets the page of invalid links.
+fn reject_missing(response: Response) -> Result<Response> {
+    if response.status() == StatusCode::NOT_FOUND {
+        return Err(Error::not_found("not found"));
+    }
+    Ok(response)
 }
 
 /// Returns a sentence that says who shared the link and when it expires.

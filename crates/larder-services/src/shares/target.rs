@@ -6,14 +6,18 @@ use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
 use crate::passwords::verify_password;
 use crate::records::{
-    ABSENT_VERSION, LinkVisits, Precondition, RecordChanges, ShareLink, Token, Versioned,
+    ABSENT_VERSION, CountedDownload, LinkVisits, Precondition, RecordChanges, ShareLink, Token,
+    Versioned,
 };
 use crate::{id_offset, retry};
-use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
+use larder_core::{DAY_NS, Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree, is_purged};
 use larder_store::Durability;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+/// How long a recipient can go on with a download after it was counted, in nanoseconds.
+const RESUME_WINDOW_NS: i64 = DAY_NS;
 
 /// The target of a share link.
 pub struct ShareTarget {
@@ -262,11 +266,21 @@ impl ShareLinks {
         }
     }
 
-    /// Counts a download, if the link allows a limited number. Returns false if none is left.
+    /// Returns true if [`ShareLinks::count_download`] has counted `download` within the last day.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub fn count_download(&self, link: &ShareLink) -> Result<bool> {
+    pub fn is_counted(&self, link: &ShareLink, download: &[u8]) -> Result<bool> {
+        let key = CountedDownload::key_for(&link.key, download);
+        Ok(self.records.find::<CountedDownload>(&key)?.is_some())
+    }
+
+    /// Counts a download, if the link allows a limited number. Returns false if none is left.
+    /// `download` identifies the recipient and the content, and counts only once a day.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn count_download(&self, link: &ShareLink, download: &[u8]) -> Result<bool> {
         if link.downloads_left.is_none() {
             return Ok(true);
         }
@@ -280,6 +294,10 @@ impl ShareLinks {
             let Some(downloads_left) = record.downloads_left else {
                 return Ok(true);
             };
+            // This is read after the link, so that the commit fails if a parallel request counts it.
+            if self.is_counted(link, download)? {
+                return Ok(true);
+            }
             let Some(remaining) = downloads_left.checked_sub(1) else {
                 return Ok(false);
             };
@@ -288,8 +306,13 @@ impl ShareLinks {
                 downloads_left: Some(remaining),
                 ..record
             };
+            let receipt = CountedDownload {
+                key: CountedDownload::key_for(&link.key, download),
+                expires: self.records.expiry_after(RESUME_WINDOW_NS),
+            };
             let mut changes = RecordChanges::default();
             changes.put(&counted, Precondition::Version(version));
+            changes.put(&receipt, Precondition::Any);
             self.records.commit(changes)?;
             Ok(true)
         })

@@ -487,17 +487,19 @@ fn download_limit_holds_under_concurrency() {
     };
     let (link, _) = create_link(&services, &ann, &project, &limited).expect("the link is created");
     let counted: usize = std::thread::scope(|scope| {
-        let download = || {
+        let download = |client: u8| {
             (0..3)
-                .filter(|_| {
+                .filter(|file| {
                     services
                         .shares()
-                        .count_download(&link)
+                        .count_download(&link, &[client, *file])
                         .expect("the index lookup succeeds")
                 })
                 .count()
         };
-        let clients: Vec<_> = (0..4).map(|_| scope.spawn(download)).collect();
+        let clients: Vec<_> = (0..4)
+            .map(|client| scope.spawn(move || download(client)))
+            .collect();
         clients
             .into_iter()
             .map(|client| client.join().expect("no panic"))
@@ -515,16 +517,16 @@ fn download_limit_holds_under_concurrency() {
     assert!(
         services
             .shares()
-            .count_download(&link)
+            .count_download(&link, b"running")
             .expect("it is readable"),
         "a running download continues"
     );
     let (unlimited, _) =
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    assert!((0..9).all(|_| {
+    assert!((0..9).all(|client| {
         services
             .shares()
-            .count_download(&unlimited)
+            .count_download(&unlimited, &[client])
             .expect("the record is readable")
     }));
     let none = NewShare {
@@ -535,6 +537,40 @@ fn download_limit_holds_under_concurrency() {
         error_kind(create_link(&services, &ann, &project, &none)),
         ErrorKind::Invalid
     );
+}
+
+#[test]
+fn a_counted_download_goes_on_for_a_day_even_after_a_restart() -> Result<()> {
+    let Fixture {
+        services,
+        store,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let limited = NewShare {
+        downloads: Some(1),
+        ..new_share("a")
+    };
+    let (link, _) = create_link(&services, &ann, &project, &limited)?;
+    std::thread::scope(|scope| {
+        for _range in 0..8 {
+            scope.spawn(|| {
+                let counted = services.shares().count_download(&link, b"ben");
+                assert!(counted.expect("the records are readable"));
+            });
+        }
+    });
+
+    drop(services);
+    let services = store.open()?;
+    let shares = services.shares();
+    assert!(shares.is_counted(&link, b"ben")? && shares.count_download(&link, b"ben")?);
+    assert!(!shares.is_counted(&link, b"vic")? && !shares.count_download(&link, b"vic")?);
+
+    store.clock.advance(DAY + SECOND);
+    assert!(!shares.is_counted(&link, b"ben")? && !shares.count_download(&link, b"ben")?);
+    Ok(())
 }
 
 #[test]
