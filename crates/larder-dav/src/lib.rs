@@ -163,8 +163,9 @@ pub trait DavLinks: std::fmt::Debug + Send + Sync {
 
 /// Moves files between the two projects of one request.
 pub trait DavMover: std::fmt::Debug + Send + Sync {
-    /// Durably moves a file or folder, as `actor`.
-    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> larder_core::Result<()>;
+    /// Durably moves a file or folder, as `actor`. Returns the users outside the destination who can
+    /// still read its earlier versions.
+    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> larder_core::Result<Vec<String>>;
 }
 
 impl DavSettings {

@@ -11,7 +11,7 @@ use larder_device_proto::{
     parse_number,
 };
 use larder_drive::{Destination, MoveRequest};
-use larder_services::{Caller, Mover, ProjectAction, ProjectHandle, Services};
+use larder_services::{Caller, Mover, ProjectAction, ProjectHandle};
 use larder_store::Expect;
 use larder_store::catalog::Replace;
 use std::collections::{BTreeMap, HashMap};
@@ -85,7 +85,7 @@ pub(crate) async fn move_out(
         let moved = services.moves().move_entry(mover, (&from, &to), &request)?;
         Ok(WireMoved {
             node: moved.node.to_string(),
-            earlier_readers: earlier_readers(services, &to, moved.node),
+            earlier_readers: services.readers().earlier_after_move(to.number, moved.node),
         })
     };
     let moved = service.queue.call_checked(job).await?;
@@ -125,7 +125,7 @@ pub(crate) async fn follow_copies(
 
         let mut reported = WireReportedCopies::default();
         for copy in copies.into_values() {
-            let readers = earlier_readers(services, &to, copy);
+            let readers = services.readers().earlier_after_move(to.number, copy);
             if !readers.is_empty() {
                 reported.earlier_readers.insert(copy.to_string(), readers);
             }
@@ -134,16 +134,6 @@ pub(crate) async fn follow_copies(
     };
     let reported = service.queue.call_checked(job).await?;
     Ok(response::json(StatusCode::OK, &reported))
-}
-
-/// Returns who can still read earlier versions of a moved node. An error must not make the move look
-/// failed.
-fn earlier_readers(services: &Services, to: &ProjectHandle, node: NodeId) -> Vec<String> {
-    let readers = services.readers().earlier(to.number, node);
-    readers.unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to find the earlier readers of moved files");
-        Vec::new()
-    })
 }
 
 fn decode(wire: &WireMove) -> Result<MoveRequest> {

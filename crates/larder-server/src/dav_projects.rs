@@ -51,7 +51,7 @@ impl std::fmt::Debug for RequestMover {
 }
 
 impl DavMover for RequestMover {
-    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> Result<()> {
+    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> Result<Vec<String>> {
         let mover = Mover {
             caller: &self.caller,
             actor,
@@ -59,8 +59,9 @@ impl DavMover for RequestMover {
             check: &|| Ok(()),
         };
         let moves = self.services.moves();
-        moves.move_entry(mover, (&self.from, &self.to), request)?;
-        Ok(())
+        let moved = moves.move_entry(mover, (&self.from, &self.to), request)?;
+        let readers = self.services.readers();
+        Ok(readers.earlier_after_move(self.to.number, moved.node))
     }
 }
 

@@ -22,7 +22,7 @@ use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Commit, Durability};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A list of links is cut short once its paths exceed this many bytes in total, and so are its lists
 /// of originals. A single path can be 512 KiB.
@@ -99,12 +99,18 @@ impl NodeReaders {
     }
 }
 
+/// Returns the projects that have versions of a project's node, or of files below it, because of
+/// moves that have arrived but have not been recorded yet.
+type MoveProbe =
+    Box<dyn Fn(ProjectNumber, NodeId) -> Result<BTreeSet<ProjectNumber>> + Send + Sync>;
+
 /// Finds out who can read files and folders.
 pub struct Readers {
     records: Records,
     drives: Arc<Drives>,
     access: Arc<Access>,
     shares: Arc<ShareLinks>,
+    move_probe: OnceLock<MoveProbe>,
 }
 
 impl Readers {
@@ -114,7 +120,13 @@ impl Readers {
             drives: deps.drives.clone(),
             access: deps.access.clone(),
             shares: shares.clone(),
+            move_probe: OnceLock::new(),
         })
+    }
+
+    /// Lets [`Readers::earlier`] ask `probe` too. Only the first call takes effect.
+    pub(crate) fn set_move_probe(&self, probe: MoveProbe) {
+        let _ = self.move_probe.set(probe);
     }
 
     /// Returns who can read `nodes` of a project, or a part of them. Checks no permissions. The
@@ -148,8 +160,13 @@ impl Readers {
     /// # Errors
     /// Same as [`Readers::of`].
     pub fn earlier(&self, project: ProjectNumber, node: NodeId) -> Result<Vec<String>> {
+        // The probe comes first, because it forgets a move once that has been recorded.
+        let mut sources = match self.move_probe.get() {
+            Some(probe) => probe(project, node)?,
+            None => BTreeSet::new(),
+        };
         let left = self.left_histories(project, node)?;
-        let sources: BTreeSet<_> = left.iter().map(|left| left.project).collect();
+        sources.extend(left.iter().map(|left| left.project));
 
         let mut users = BTreeSet::new();
         for source in sources {
@@ -159,6 +176,15 @@ impl Readers {
             users.remove(&member.user);
         }
         Ok(users.into_iter().collect())
+    }
+
+    /// Like [`Readers::earlier`], for the response to a move. An error must not make the move look
+    /// failed, so it is only logged.
+    pub fn earlier_after_move(&self, project: ProjectNumber, node: NodeId) -> Vec<String> {
+        self.earlier(project, node).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to find the earlier readers of moved files");
+            Vec::new()
+        })
     }
 
     /// Returns where other projects still have earlier versions of `node`, or of files below it.

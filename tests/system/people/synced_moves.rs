@@ -1,11 +1,12 @@
-//! Tests `mv` into and out of synced folders, which the server sees as an upload and a deletion.
+//! Tests taking files back without a mount: by `mv` into and out of synced folders, which the server
+//! sees as an upload and a deletion, and over WebDAV.
 
 use super::team::add_user;
 use crate::support::disk::text;
 use crate::support::http::Client;
-use crate::support::server::TestEnv;
+use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, missing_requirement, process, skip};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
 
@@ -86,6 +87,17 @@ fn files_that_move_to_or_from_a_synced_folder_take_their_versions_along() {
         assert_taken_back(&[letter, inner]);
     }
 
+    // The server never sees the edit in `home`, and the editor has replaced the inode.
+    write_versions(&home, &["will"], || sync("home"));
+    process::ok(
+        "sed",
+        &["-i", "s/final/edited/", text(&home.join("will"))],
+        TIMEOUT_SECS,
+    );
+    mv(&home.join("will"), &private);
+    ["home", "private"].into_iter().for_each(sync);
+    assert_taken_back(&["will"]);
+
     write_versions(&home, &["diary"], || sync("home"));
     mv(&home.join("diary"), &mounted("private"));
     sync("home");
@@ -123,6 +135,80 @@ fn files_that_move_to_or_from_a_synced_folder_take_their_versions_along() {
         "edited"
     );
     mount.stop();
+    server.stop();
+    env.assert_no_panic();
+}
+
+/// Returns the users outside `private` who can read earlier versions of `path`.
+fn earlier_readers(client: &mut Client, path: &str) -> Value {
+    let url = format!("/api/projects/private/readers?path={path}");
+    client.ok("GET", &url, &[], b"").json()["earlier_readers"].clone()
+}
+
+/// Syncs an empty folder with `private`, which creates that project.
+fn create_private_project(server: &Server) {
+    let laptop = TestEnv::new();
+    laptop.log_in(server.address());
+    let folder = laptop.path("private");
+    fs::create_dir(&folder).expect("the folder is created");
+    laptop
+        .run(&["sync", text(&folder), "private"], TIMEOUT_SECS)
+        .ok();
+}
+
+#[test]
+fn a_restart_between_the_deletion_and_the_upload_does_not_hide_the_move() {
+    let env = TestEnv::new();
+    let server = env.start();
+    add_user(&env, "ben");
+    create_private_project(&server);
+    let mut admin = server.client();
+    admin.ok("PUT", "/dav/home/letter", &[], b"draft");
+    admin.ok("PUT", "/dav/home/letter", &[], b"final text");
+    admin.ok("DELETE", "/dav/home/letter", &[], b"");
+    server.stop();
+
+    let server = env.start();
+    let mut admin = server.client();
+    admin.ok("PUT", "/dav/private/letter", &[], b"final text");
+    assert!(eventually(
+        || earlier_readers(&mut admin, "letter") == json!([])
+    ));
+
+    // Once nobody else is named, the versions must have left.
+    let deleted = admin.ok("GET", "/api/projects/home/trash", &[], b"").json();
+    assert_eq!(deleted["items"], json!([]));
+    let url = "/api/projects/private/files/letter?version=1";
+    assert_eq!(admin.ok("GET", url, &[], b"").text(), "draft");
+    server.stop();
+    env.assert_no_panic();
+}
+
+#[test]
+fn a_webdav_move_says_who_can_still_read_earlier_versions() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let ben_password = add_user(&env, "ben");
+    create_private_project(&server);
+    let mut admin = server.client();
+    let mut ben = Client::new(server.address(), "ben", &ben_password);
+    admin.ok("PUT", "/dav/home/mine", &[], b"text");
+    for path in ["/dav/home/bens", "/dav/home/replacement"] {
+        ben.ok("PUT", path, &[], b"text");
+    }
+
+    let notice = "Moved, but ben can still read earlier versions in the old project's history.\n";
+    for (from, to, status, readers, body) in [
+        ("mine", "mine", 201, None, ""),
+        ("bens", "bens", 201, Some("ben"), notice),
+        ("replacement", "mine", 204, Some("ben"), ""),
+    ] {
+        let (from, to) = (format!("/dav/home/{from}"), format!("/dav/private/{to}"));
+        let response = admin.ok("MOVE", &from, &[("Destination", &to)], b"");
+        assert_eq!(response.status, status, "{from}");
+        assert_eq!(response.header("larder-earlier-readers"), readers, "{from}");
+        assert_eq!(response.text(), body, "{from}");
+    }
     server.stop();
     env.assert_no_panic();
 }

@@ -11,7 +11,7 @@ use crate::methods::mkcol::reject_trash;
 use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use crate::{DavMover, Service};
 use http::header;
-use http::{Response, StatusCode, Uri};
+use http::{HeaderValue, Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Result, Role};
 use larder_drive::{
     Actor, Copier, CopyDepth, Destination, MoveRequest, check_overwrite, is_within,
@@ -20,6 +20,9 @@ use larder_drive::{
 use larder_store::Expect;
 use larder_store::catalog::Replace;
 use std::sync::Arc;
+
+/// Lists the users outside the destination who can still read earlier versions after a move.
+const EARLIER_READERS_HEADER: &str = "larder-earlier-readers";
 
 /// Handles COPY and MOVE.
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
@@ -304,14 +307,35 @@ fn move_across_projects(
         },
     };
 
-    match mover.move_entry(&call.actor(), &request) {
+    let earlier_readers = match mover.move_entry(&call.actor(), &request) {
         // The folder contains something that the rules of this client hide.
         Err(error) if error.kind() == ErrorKind::Unsupported => {
             return Err(Failure::new(StatusCode::CONFLICT, error.to_string()));
         }
         moved => moved.map_err(|error| map_error(error, to.replace))?,
+    };
+    let mut response = response(call, &to.url, endpoints.replaces, node.is_folder())?;
+    if !earlier_readers.is_empty() {
+        name_earlier_readers(&mut response, &earlier_readers);
     }
-    response(call, &to.url, endpoints.replaces, node.is_folder())
+    Ok(response)
+}
+
+/// Says that `users` can still read earlier versions: in a header, and in a sentence if the status
+/// allows a body.
+fn name_earlier_readers(response: &mut Response<Body>, users: &[String]) {
+    let names = users.join(", ");
+    if let Ok(value) = HeaderValue::from_str(&names) {
+        response.headers_mut().insert(EARLIER_READERS_HEADER, value);
+    }
+    if response.status() == StatusCode::CREATED {
+        let text = format!(
+            "Moved, but {names} can still read earlier versions in the old project's history.\n"
+        );
+        *response.body_mut() = Body::whole(text.into());
+        let media = HeaderValue::from_static("text/plain; charset=utf-8");
+        response.headers_mut().insert(header::CONTENT_TYPE, media);
+    }
 }
 
 fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {

@@ -24,7 +24,9 @@ mod left_history;
 mod returning;
 mod tree_size;
 
-pub use history_move::{HistoryCounts, HistoryMove, MovedFiles, RecognizedFile, are_counterparts};
+pub use history_move::{
+    HistoryCounts, HistoryMove, MoveEvidence, MovedFiles, RecognizedFile, are_counterparts,
+};
 pub use left_history::{is_history_left, left_histories};
 pub use returning::adopt_returned;
 

@@ -383,6 +383,9 @@ impl Moves {
         let mut outcome = Ok(());
         for record in records(catalog, RawTable::PendingMoves) {
             let (key, value) = record?;
+            if recognition::is_journal_key(&key) {
+                break;
+            }
             outcome = outcome.and(settle(&key, value));
         }
         outcome

@@ -64,7 +64,8 @@ pub enum RawTable {
     Saves = 20,
     /// The nodes that were moved here from other projects, by node id. See [`moves`](super::moves).
     Provenances = 21,
-    /// In `home`, the moves between projects that have not been completed yet.
+    /// In `home`, the moves between projects that have not been completed yet, and the recent
+    /// commits that may turn out to be halves of such moves.
     PendingMoves = 22,
 }
 

@@ -3,33 +3,55 @@
 
 use super::{Attempt, Folder, HistoryCounts, HistoryMove, retained};
 use crate::{Drive, is_in_tree};
-use larder_core::{ChunkId, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_core::{
+    ChunkId, HOUR_NS, MINUTE_NS, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop,
+};
 use std::collections::BTreeSet;
 
 /// How often a hash is resumed before the file is given up. Each attempt takes a few seconds.
 const MAX_HASH_ATTEMPTS: usize = 100;
+/// An edit this soon after the deletion may still belong to the moved file, as in a save.
+const LATE_EDIT_NS: i64 = MINUTE_NS;
+/// A file with versions of its own counts as new if it was created this soon before the deletion.
+const NEW_FILE_NS: i64 = HOUR_NS;
 
 /// A deleted file, and the new file in another project that it may have become.
 #[derive(Clone, Copy, Debug)]
 pub struct RecognizedFile {
     /// The deleted file.
     pub source: NodeId,
+    /// When the server received the deletion.
+    pub deleted_at: Timestamp,
     /// The ctime of the source before its deletion, which tells who has written an old file.
     pub former_ctime: Timestamp,
     /// The new file.
     pub copy: NodeId,
 }
 
+/// What suggests that a deleted file and a new file are the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveEvidence {
+    /// They have the same content and modification time. Content alone is not enough, because any
+    /// two repositories have files in common. Some clients send only the seconds of the time, so
+    /// then the name must match.
+    Time,
+    /// They have the same name, and so do their folders as far as those were deleted too. The new
+    /// file has the same content, or looks like a later version.
+    Name,
+}
+
 impl RecognizedFile {
-    /// Returns the source and the copy, if the source is still deleted and the copy is the same
-    /// file.
-    ///
-    /// Equal content is not enough, because any two repositories have files in common. A move also
-    /// keeps the modification time. Some clients send only its seconds, so then the name must match.
+    /// Returns the source and the copy, if the source is still deleted and `evidence` holds for
+    /// them. Unless `may_hash` is set, contents of the same size are assumed to be equal.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; store errors.
-    pub fn confirm(&self, (from, to): (&Drive, &Drive)) -> Result<Option<(Node, Node)>> {
+    pub fn confirm(
+        &self,
+        (from, to): (&Drive, &Drive),
+        evidence: MoveEvidence,
+        may_hash: bool,
+    ) -> Result<Option<(Node, Node)>> {
         let (Some(source), Some(copy)) = (
             retained(from.catalog(), self.source)?,
             existing(to.catalog().node(self.copy))?,
@@ -40,10 +62,19 @@ impl RecognizedFile {
             return Ok(None);
         };
 
-        let has_same_time = source.mtime == copy.mtime
-            || (source.mtime.secs() == copy.mtime.secs() && source.name == copy.name);
-        if !has_same_time
-            || old.size_bytes != new.size_bytes
+        let has_same_name = source.name == copy.name;
+        let is_similar = match evidence {
+            MoveEvidence::Time => {
+                source.mtime == copy.mtime
+                    || (source.mtime.secs() == copy.mtime.secs() && has_same_name)
+            }
+            MoveEvidence::Name => {
+                has_same_name
+                    && self.has_kept_its_folders((from, to))?
+                    && !from.history().is_temporary(&source)?
+            }
+        };
+        if !is_similar
             || is_in_tree(from.catalog(), source.id)?
             || from.history().is_superseded(source.id)?
             || !is_in_tree(to.catalog(), copy.id)?
@@ -52,14 +83,50 @@ impl RecognizedFile {
             return Ok(None);
         }
 
+        if old == new
+            || (evidence == MoveEvidence::Name && self.is_later_version(&source, (to, &copy))?)
+        {
+            return Ok(Some((source, copy)));
+        }
+        if old.size_bytes != new.size_bytes {
+            return Ok(None);
+        }
+
         // A file that was edited in a mount may have other chunk boundaries than its upload.
-        if old != new {
+        if may_hash {
             let hash = content_hash(from, old)?;
             if hash.is_none() || hash != content_hash(to, new)? {
                 return Ok(None);
             }
         }
         Ok(Some((source, copy)))
+    }
+
+    /// Returns false if the source was deleted with a folder that the copy is not in. For example,
+    /// the `README.md` of a deleted repository is not that of a new repository with another name.
+    fn has_kept_its_folders(&self, (from, to): (&Drive, &Drive)) -> Result<bool> {
+        let top = self.folders((from, to))?.pop();
+        let top = top.map_or(self.source, |(source, _)| source);
+        is_in_tree(from.catalog(), from.catalog().node(top)?.parent)
+    }
+
+    /// Returns true if `copy` is a new file, and was last modified after `source` was, but not after
+    /// the deletion. An edit that is followed by a move looks like this.
+    fn is_later_version(&self, source: &Node, (to, copy): (&Drive, &Node)) -> Result<bool> {
+        let latest_edit = self.deleted_at.0.saturating_add(LATE_EDIT_NS);
+        if copy.mtime <= source.mtime || copy.mtime.0 > latest_edit {
+            return Ok(false);
+        }
+
+        // The user may have edited an old file that happens to have this name.
+        let Some(history) = to.history().file_history(copy)? else {
+            return Ok(false);
+        };
+        let earliest_creation = self.deleted_at.0.saturating_sub(NEW_FILE_NS);
+        Ok(match &history.contents[..] {
+            [first, _, ..] => first.btime.0 >= earliest_creation,
+            _ => true,
+        })
     }
 
     /// Returns the deleted folders above the source that have moved with it, and their copies. The

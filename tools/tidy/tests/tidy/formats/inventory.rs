@@ -70,6 +70,7 @@ pub const FORMATS: [Format; 8] = [
             "larder-services/src/idempotency.rs#StoredResponse",
             "larder-services/src/logins/preferences.rs",
             "larder-services/src/moves/mod.rs",
+            "larder-services/src/moves/recognition/journal.rs",
             "larder-services/src/records/",
             "larder-store/src/catalog/moves.rs#PREFIX",
         ],
