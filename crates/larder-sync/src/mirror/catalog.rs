@@ -23,7 +23,7 @@ use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
 use larder_store::{Durability, Op};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -76,6 +76,8 @@ pub struct Mirror {
     pub(super) awaits_scan: AtomicBool,
     /// True if that wait has ended, and [`Mirror::cancel_withdrawn`] has not run since.
     pub(super) may_have_withdrawn: AtomicBool,
+    /// See [`Mirror::release_withdrawals`].
+    pub(super) released_withdrawals: Mutex<Option<HashSet<NodeId>>>,
     /// Is called whenever the whole mirror has been reconciled.
     pub(super) reconcile_listener: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Held while subtrees are being loaded.
@@ -183,6 +185,7 @@ impl Mirror {
             is_scanned: AtomicBool::new(false),
             awaits_scan: AtomicBool::new(false),
             may_have_withdrawn: AtomicBool::new(false),
+            released_withdrawals: Mutex::default(),
             reconcile_listener: Mutex::default(),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),

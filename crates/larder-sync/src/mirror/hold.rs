@@ -5,17 +5,11 @@
 //!
 //! Two kinds of changes from before the login are queued after it, and are held too: the content
 //! of files that were open, and whatever a scan finds in a published folder.
-//!
-//! The outbox of a published folder also waits for a scan whenever its items may have been ignored.
-//! For example, Anna publishes `diary` while uploads are paused, turns off her laptop, and then
-//! ignores the file. After the restart, its entry counts as sent, so the device asks the server by id
-//! whether the entry can be canceled.
 
 use super::catalog::Mirror;
 use super::update::ServerUpdate;
 use crate::outbox::{Rewrite, hold, keys};
 use larder_core::{Error, ErrorKind, NodeId, OutboxStep, QueuedEntry, Result};
-use larder_device_proto::MAX_QUERY_NODES;
 use larder_store::Durability;
 use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use std::collections::HashSet;
@@ -78,58 +72,6 @@ impl Mirror {
 
         if self.is_held()? && self.queue_state()?.len == 0 {
             self.send_held()?;
-        }
-        Ok(())
-    }
-
-    /// Makes the queued changes of a published folder wait for [`Mirror::record_compared`].
-    pub(crate) fn await_scan(&self) -> Result<()> {
-        if self.queue_state()?.len > 0 && self.is_publishing()? {
-            self.awaits_scan.store(true, Ordering::SeqCst);
-        }
-        Ok(())
-    }
-
-    /// Returns true if nothing may be sent until a scan has compared the published folder.
-    pub(crate) fn awaits_scan(&self) -> bool {
-        self.awaits_scan.load(Ordering::SeqCst)
-    }
-
-    /// Records that a scan has withdrawn all items that are ignored or gone.
-    pub(crate) fn record_compared(&self) {
-        if !self.awaits_scan() {
-            return;
-        }
-        self.may_have_withdrawn.store(true, Ordering::SeqCst);
-        self.awaits_scan.store(false, Ordering::SeqCst);
-        if let Some(notify) = self.on_queued.get() {
-            notify();
-        }
-    }
-
-    /// After a wait for a scan, cancels the entries of the withdrawn items that the server has never
-    /// received. No entry may be in flight.
-    pub(crate) fn cancel_withdrawn(&self) -> Result<()> {
-        if !self.may_have_withdrawn.swap(false, Ordering::SeqCst) {
-            return Ok(());
-        }
-        self.try_cancel_withdrawn()
-            .inspect_err(|_| self.may_have_withdrawn.store(true, Ordering::SeqCst))
-    }
-
-    fn try_cancel_withdrawn(&self) -> Result<()> {
-        let items = self.store.short_lived_nodes()?;
-        let mut rest = &items[..];
-        while !rest.is_empty() {
-            let batch = &rest[..rest.len().min(MAX_QUERY_NODES)];
-            let ids: Vec<NodeId> = batch.iter().map(|item| item.id).collect();
-            let page = self.origin.states(&[], &ids)?;
-            rest = &rest[page.done..];
-
-            self.store.edit((self.now)(), Durability::Process, |txn| {
-                let mut unknown = batch.iter().filter(|item| page.purged.contains(&item.id));
-                unknown.try_for_each(|item| item.cancel(txn))
-            })?;
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 //! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they
 //!   are in flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a
 //!   device sends. `hold` keeps the changes of a revoked device from being sent.
+//! - `withdrawals` keeps the outbox of a published folder from revealing ignored items.
 //! - `refresh` fetches what a conflict has touched, or what local changes have hidden.
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
@@ -35,6 +36,7 @@ mod sent_times;
 mod single_flight;
 mod subtrees;
 mod update;
+mod withdrawals;
 
 pub(crate) use acknowledged::is_same_session;
 pub(crate) use catalog::Standstill;

@@ -1,22 +1,26 @@
-//! Finds the files and folders that the outbox both creates and removes, and cancels their entries
-//! whether or not those are claimed.
+//! Finds the files and folders that the outbox removes, and cancels their creation and their edits
+//! whether or not those entries are claimed.
 
 use super::{MirrorStore, dirty, file_removal, queue};
-use larder_core::{NodeId, OutboxStep, Result};
+use larder_core::{ManifestRoot, NodeId, OutboxStep, Result};
 use larder_store::kv_catalog::Txn;
 use std::collections::HashMap;
 
-/// A node that the outbox creates and removes.
-pub(crate) struct ShortLivedNode {
+/// A node that the outbox removes.
+pub(crate) struct RemovedNode {
     pub(crate) id: NodeId,
-    /// The numbers of the entries that change nothing but this node.
-    numbers: Vec<u64>,
+    /// The numbers of the entries that change nothing but this node. The removal is the last.
+    pub(crate) numbers: Vec<u64>,
+    /// True if one of those entries creates the node.
+    pub(crate) is_new: bool,
+    /// True if one of those entries replaces the node's content.
+    pub(crate) is_edited: bool,
 }
 
 impl MirrorStore {
     /// Returns these nodes in the order of their removal, which puts a folder after its contents.
-    pub(crate) fn short_lived_nodes(&self) -> Result<Vec<ShortLivedNode>> {
-        let mut created: HashMap<NodeId, Vec<u64>> = HashMap::new();
+    pub(crate) fn removed_nodes(&self) -> Result<Vec<RemovedNode>> {
+        let mut changed = HashMap::new();
         let mut removed = Vec::new();
         for entry in self.entries() {
             let entry = entry?;
@@ -30,25 +34,27 @@ impl MirrorStore {
             };
             let Some(id) = id else { continue };
 
-            if matches!(step, OutboxStep::Create { .. }) {
-                created.insert(id, Vec::new());
-            }
-            if let Some(numbers) = created.get_mut(&id) {
-                numbers.push(entry.number);
-            }
-            if matches!(step, OutboxStep::Unlink { .. })
-                && let Some(numbers) = created.remove(&id)
-            {
-                removed.push(ShortLivedNode { id, numbers });
+            let node = changed.entry(id).or_insert_with(|| RemovedNode {
+                id,
+                numbers: Vec::new(),
+                is_new: false,
+                is_edited: false,
+            });
+            node.numbers.push(entry.number);
+            match step {
+                OutboxStep::Create { .. } => node.is_new = true,
+                OutboxStep::Content { .. } => node.is_edited = true,
+                OutboxStep::Unlink { .. } => removed.extend(changed.remove(&id)),
+                _ => {}
             }
         }
         Ok(removed)
     }
 }
 
-impl ShortLivedNode {
+impl RemovedNode {
     /// Cancels the node's entries, unless another entry needs the node. The server must not have it.
-    pub(crate) fn cancel(&self, txn: &mut Txn<'_>) -> Result<()> {
+    pub(crate) fn cancel_creation(&self, txn: &mut Txn<'_>) -> Result<()> {
         let mut entries = Vec::new();
         for number in self.numbers.iter().rev() {
             entries.extend(queue::get_entry(txn, *number)?);
@@ -58,5 +64,36 @@ impl ShortLivedNode {
             file_removal::cancel_creation(txn, entries)?;
         }
         Ok(())
+    }
+
+    /// Cancels the file's edits. The removal then expects the content from before them, or the edit
+    /// that is `on_server`, so that it still spares a version from someone else.
+    pub(crate) fn cancel_edits(
+        &self,
+        txn: &mut Txn<'_>,
+        on_server: Option<&ManifestRoot>,
+    ) -> Result<()> {
+        let mut expected = None;
+        for number in &self.numbers {
+            let Some(mut entry) = queue::get_entry(txn, *number)? else {
+                continue;
+            };
+            match &mut entry.steps[..] {
+                [OutboxStep::Content { was, head, .. }] => {
+                    if on_server == Some(&*head) {
+                        expected = Some(head.clone());
+                    } else if expected.is_none() {
+                        expected.clone_from(was);
+                    }
+                    queue::dequeue(txn, entry)?;
+                }
+                [OutboxStep::Unlink { was, .. }] if was.is_some() && expected.is_some() => {
+                    was.clone_from(&expected);
+                    queue::save_entry(txn, &entry)?;
+                }
+                _ => {}
+            }
+        }
+        file_removal::record_unsent_removal(txn, self.id, expected.as_ref())
     }
 }

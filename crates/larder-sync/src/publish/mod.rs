@@ -238,6 +238,8 @@ impl Publication {
             settings,
         );
 
+        shared.release_withdrawals()?;
+
         let (changes, dir) = (shared.changes.clone(), shared.settings.dir.clone());
         deps.mirror
             .set_reconcile_listener(move || changes.mark_changed(&dir));
@@ -353,6 +355,9 @@ impl PublishScanner {
             self.shared.absences.lock().retain(|_, _, _| false);
         } else {
             self.request_full_scan();
+            if let Err(error) = self.shared.release_withdrawals() {
+                tracing::debug!(%error, "cannot list the ignored files");
+            }
             if let Err(error) = self.shared.look_for_missing(&self.watcher, changed) {
                 tracing::debug!(%error, "cannot look for missing files");
             }
@@ -450,6 +455,17 @@ impl PublishState {
         PublishScan::new(self, watcher, changed_folders)?.run()?;
         // The scan may have found more files that the project already has.
         self.register_preexisting_files()
+    }
+
+    /// Lets the queued withdrawals of ignored items be sent, although the outbox waits for a scan.
+    fn release_withdrawals(&self) -> Result<()> {
+        if let Some(mirror) = &self.deps.mirror
+            && mirror.awaits_scan()
+        {
+            let files = records::ignored_files(self.deps.drive.catalog(), usize::MAX)?;
+            mirror.release_withdrawals(files.into_iter().map(|(node, _)| node).collect());
+        }
+        Ok(())
     }
 
     /// Registers this device as the host of files that were already in the project before it

@@ -389,6 +389,10 @@ impl<'a> PublishScan<'a> {
                 let warning = format!("{} {SPARED}", String::from_utf8_lossy(&path));
                 self.skip_with_warning(folder, &path, warning);
             } else {
+                // This scan may have found the ignore file itself, and an edit may still be queued.
+                if let Some(mirror) = &self.shared.deps.mirror {
+                    mirror.await_scan()?;
+                }
                 let reason = Withdrawal::Ignored {
                     tree: &self.tree,
                     path: &path,

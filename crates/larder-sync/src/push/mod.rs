@@ -9,6 +9,7 @@
 //! - `batch` selects the entries for a request, and `claim` and `chunk_upload` upload their chunks.
 //! - `overtaking` sends small changes in the middle of a long upload, and `paused` finds the
 //!   entries that wait for a paused file. Both use `entry_facts`.
+//! - `withdrawals` removes ignored items from a project while the other entries wait for a scan.
 //! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of
 //!   damaged content.
 //! - `uploads`, `progress` and `unsent` describe the pending changes for users.
@@ -27,6 +28,7 @@ mod superseded;
 mod unsent;
 mod uploader;
 mod uploads;
+mod withdrawals;
 
 use crate::follower::needs_login;
 use crate::mirror::HELD_REASON;

@@ -194,7 +194,12 @@ fn find_waiting(
     Ok(waiting)
 }
 
-fn depends_on(facts: &EntryFacts<'_>, entry: &QueuedEntry, earlier: &DeferredEntries) -> bool {
+/// Returns true if `entry` must not be sent ahead of the `earlier` ones.
+pub(super) fn depends_on(
+    facts: &EntryFacts<'_>,
+    entry: &QueuedEntry,
+    earlier: &DeferredEntries,
+) -> bool {
     if facts.may_move_folder(entry) {
         earlier.blocks_folder_move(entry)
     } else {

@@ -317,7 +317,7 @@ impl Uploader {
 
     fn send_batch(&mut self) -> Result<StepOutcome> {
         if self.mirror.awaits_scan() {
-            return Ok(StepOutcome::Paused);
+            return self.send_withdrawals();
         }
         if let Err(error) = self.mirror.cancel_withdrawn() {
             let is_paused = self.chunk_upload.check_pause().is_err();
@@ -399,7 +399,7 @@ impl Uploader {
         self.handle_response(&entries, response)
     }
 
-    fn handle_response(
+    pub(super) fn handle_response(
         &mut self,
         entries: &[QueuedEntry],
         response: MirrorPush,

@@ -1,8 +1,9 @@
 //! Tests that publishing obeys ignore files at any depth, and the permissions of new items.
 
 use super::{Device, publish_status, settings, start, start_with};
-use larder_core::{NodeId, OutboxStep};
+use larder_core::{MINUTE_NS, Name, NodeId, OutboxStep, Result};
 use larder_drive::Clock;
+use larder_store::Catalog;
 use larder_sync::{ChangedFolders, PublishStatus, StepOutcome};
 use larder_testkit::{Request, Server};
 use parking_lot::Mutex;
@@ -56,6 +57,23 @@ impl Host {
         let status = publish_status(&self.device, &self.dir(), None);
         assert_eq!(status.last_error, None);
         status
+    }
+
+    /// Sends the whole outbox in one request.
+    fn push(&self) -> Result<()> {
+        let mirror = &self.device.deps.mirror;
+        mirror.push(&mirror.claim_from(0, 99)?).map(drop)
+    }
+
+    /// Leaves the outbox as a restart does: all entries count as sent, and wait for a scan.
+    fn restart(&self) -> Result<()> {
+        self.device.deps.mirror.claim_from(0, 99)?;
+        let is_offline = &self.server.are_rules_unreachable;
+        is_offline.store(true, Ordering::Relaxed);
+        let status = publish_status(&self.device, &self.dir(), None);
+        assert!(status.last_error.is_some());
+        is_offline.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the sorted paths in the project.
@@ -262,7 +280,7 @@ fn patterns_follow_a_renamed_folder() {
 }
 
 #[test]
-fn queued_items_that_are_ignored_or_deleted_since_are_never_sent() -> larder_core::Result<()> {
+fn queued_items_that_are_ignored_or_deleted_since_are_never_sent() -> Result<()> {
     let host = Host::with(&["arrived", "film"]);
     let (server, mirror) = (&host.server, &host.device.deps.mirror);
     host.publish();
@@ -310,8 +328,108 @@ fn queued_items_that_are_ignored_or_deleted_since_are_never_sent() -> larder_cor
     assert_eq!(server.hosted_files.lock().len(), 3);
     assert!(
         server
-            .lookup(NodeId::ROOT, &larder_core::Name::new("arrived")?)?
+            .lookup(NodeId::ROOT, &Name::new("arrived")?)?
             .is_none()
     );
+    Ok(())
+}
+
+/// Returns the names at the top of the project on the server.
+fn on_server(server: &Server) -> Result<Vec<String>> {
+    let entries = server.catalog.list(NodeId::ROOT, None, 99)?;
+    Ok(entries.iter().map(|entry| entry.name.to_string()).collect())
+}
+
+/// Fails the test if the server gets an entry with hashes from now on.
+fn forbid_content(server: &Server) {
+    server.hosted_files.lock().clear();
+    *server.fault.lock() = Some(Box::new(|request| {
+        if let Request::Entry(entry) = request {
+            let has_hashes = |step: &OutboxStep| step.manifest_root().is_some();
+            assert!(!entry.steps.iter().any(has_hashes), "{:?}", entry.steps);
+        }
+        Ok(())
+    }));
+}
+
+#[test]
+fn unsent_edits_of_a_file_that_is_ignored_since_are_never_sent() -> Result<()> {
+    for ignore_file in [".larderignore", "in/.larderignore"] {
+        for (has_one_arrived, is_restarted) in [(false, false), (false, true), (true, true)] {
+            let host = Host::with(&["in/diary", "in/film"]);
+            host.publish();
+            host.push()?;
+            let (publication, scanner) = start(&host.device, &host.dir(), None);
+
+            host.write("in/diary", "first edit");
+            scanner.scan(&ChangedFolders::All)?;
+            if has_one_arrived {
+                host.server.loses_response.store(true, Ordering::Relaxed);
+                assert!(host.push().is_err());
+            }
+            // Both edits last long enough to become versions.
+            host.device.clock.advance(2 * MINUTE_NS);
+            host.write("in/diary", "the second edit");
+            scanner.scan(&ChangedFolders::All)?;
+            host.device.clock.advance(2 * MINUTE_NS);
+            if is_restarted {
+                host.restart()?;
+            }
+
+            host.write(ignore_file, "diary");
+            scanner.scan(&ChangedFolders::All)?;
+            drop((publication, scanner));
+            forbid_content(&host.server);
+            let Host { server, device, .. } = host;
+            device.push();
+
+            assert_eq!(server.hosted_files.lock().len(), 0);
+            let folder = server.catalog.lookup(NodeId::ROOT, &Name::new("in")?)?;
+            let entries = server.catalog.list(folder.id, None, 99)?;
+            let names: Vec<String> = entries.iter().map(|it| it.name.to_string()).collect();
+            assert_eq!(names, ["film"]);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn queued_withdrawals_are_sent_while_the_disk_is_missing() -> Result<()> {
+    let host = Host::with(&["deleted", "diary", "film", "notes", "taxes/2026"]);
+    host.publish();
+    host.push()?;
+
+    for path in ["diary", "film", "new", "secret"] {
+        host.write(path, &format!("unsent content of {path}"));
+    }
+    fs::remove_file(host.dir().join("deleted")).expect("the file is removed");
+    host.publish();
+    host.restart()?;
+    // A file that has changed since the last scan is withdrawn without a mark.
+    host.write("notes", "unscanned content");
+    host.write(".larderignore", "diary\nnotes\nsecret\ntaxes");
+    host.publish();
+    host.restart()?;
+
+    let disk = host.outer.path().join("disk");
+    fs::rename(host.dir(), &disk).expect("the folder is renamed");
+    let status = publish_status(&host.device, &host.dir(), None);
+    assert!(status.last_error.is_some());
+    forbid_content(&host.server);
+    let mut uploader = host.device.uploader(Instant::now());
+    uploader.report(larder_policy::push::PushEvent::FlushRequested);
+    assert!(matches!(uploader.step(Instant::now()), StepOutcome::Sent));
+    assert!(matches!(uploader.step(Instant::now()), StepOutcome::Paused));
+    assert_eq!(on_server(&host.server)?, ["deleted", "film"]);
+    assert_eq!(host.server.hosted_files.lock().len(), 0);
+
+    // All other changes wait for a scan, because their items may have been ignored too.
+    *host.server.fault.lock() = None;
+    fs::rename(&disk, host.dir()).expect("the folder is renamed");
+    host.publish();
+    let Host { server, device, .. } = host;
+    device.push();
+    assert_eq!(on_server(&server)?, ["film", "new"]);
+    assert_eq!(server.hosted_files.lock().len(), 2);
     Ok(())
 }
