@@ -18,7 +18,7 @@ pub const DEVICE: DirectoryFormat = DirectoryFormat { version: 3 };
 /// The format of the directory that holds a user's logins.
 pub const LOGINS: DirectoryFormat = DirectoryFormat { version: 1 };
 /// The format of the directory that holds the state of synced folders.
-pub const SYNC_STATE: DirectoryFormat = DirectoryFormat { version: 3 };
+pub const SYNC_STATE: DirectoryFormat = DirectoryFormat { version: 4 };
 
 /// The format that this release writes into one kind of directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

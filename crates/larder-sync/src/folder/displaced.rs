@@ -16,6 +16,7 @@ use larder_policy::folder_sync::{
     CommonState, Item, ItemContent, ItemId, Row, Rows, SideState, SyncAction, TreePath,
     detect_renames,
 };
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The maximum number of names that are tried for a parked item.
@@ -258,11 +259,13 @@ pub(super) fn plan_renames(
         return carried;
     }
 
+    let server_moves = RefCell::new(replacing_folder_moves(rows));
     // If another device has parked a folder, the ignored and unsent files here keep their paths.
     let mut actions = detect_renames(rows, &|from, to| {
         if original_path(rows, synced, to).is_some() {
             return false;
         }
+        server_moves.borrow_mut().push((from.to_vec(), to.to_vec()));
         filter.ignore_files.follow_rename(from, to);
         filter.may_move(root, from, to)
     });
@@ -270,7 +273,50 @@ pub(super) fn plan_renames(
         actions = backup_renames(rows);
     }
     actions.retain(|action| !separates_journal(root, rows, action) && !is_guess(rows, action));
+
+    let mut moving_whole = HashSet::new();
+    for action in &actions {
+        if let SyncAction::Rename {
+            on: Side::Local,
+            from,
+            ..
+        } = action
+        {
+            moving_whole.insert(&from[..]);
+        }
+    }
+    for (from, to) in server_moves.into_inner() {
+        // The next round finds the folder again, unless it has only moved along with its parent.
+        if !ancestors(&from).any(|folder| moving_whole.contains(folder)) {
+            let is_whole = moving_whole.contains(&from[..]);
+            filter.ignore_files.follow_server_move(&from, &to, is_whole);
+        }
+    }
     actions
+}
+
+/// Returns the old and the new path of each folder that the server has moved to the path of another
+/// synced item. No rename replays such a move.
+fn replacing_folder_moves(rows: &Rows) -> Vec<(TreePath, TreePath)> {
+    let mut synced_paths = HashMap::new();
+    for (path, row) in rows {
+        if let Some(base) = &row.base
+            && base.remote.content.is_folder()
+        {
+            synced_paths.insert(base.remote.id, path);
+        }
+    }
+
+    let mut moves = Vec::new();
+    for (to, row) in rows {
+        if let (Some(_), SideState::Present(item)) = (&row.base, &row.remote)
+            && let Some(&from) = synced_paths.get(&item.id)
+            && from != to
+        {
+            moves.push((from.clone(), to.clone()));
+        }
+    }
+    moves
 }
 
 /// Returns true for the rename of a file that was parked only because of its content. The user may

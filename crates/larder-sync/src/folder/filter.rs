@@ -48,7 +48,7 @@ pub(crate) struct Filter {
     /// The hash of `ignore_files` when this filter was made. A scan may find more of them.
     ignore_files_hash: u64,
     /// The patterns of the user's exclude list.
-    exclude_list: Patterns,
+    exclude_list: Arc<Patterns>,
     /// The device's rules, if they apply.
     selection: Selection,
     /// The local items that the rules name, which stay excluded if they are renamed during a round.
@@ -173,9 +173,11 @@ impl Filter {
         excluded: &str,
         own_files: &OwnFiles,
     ) -> Result<Self> {
-        ignore_files.refresh(root)?;
-        let ignore_files_hash = ignore_files.hash();
         let folder = root.absolute(b"");
+        let exclude_list = Patterns::parse("the --exclude-from file", excluded, Some(&folder))?;
+        let exclude_list = Arc::new(exclude_list);
+        ignore_files.refresh(root, &exclude_list)?;
+        let ignore_files_hash = ignore_files.hash();
         let own_paths = own_files.locate_in(&folder);
         let hashed = [
             &ignore_files_hash.to_be_bytes()[..],
@@ -186,7 +188,7 @@ impl Filter {
         Ok(Self {
             ignore_files: ignore_files.clone(),
             ignore_files_hash,
-            exclude_list: Patterns::parse("the --exclude-from file", excluded, Some(&folder))?,
+            exclude_list,
             selection: Selection::default(),
             named_items: BTreeSet::new(),
             own_files: own_files.clone(),

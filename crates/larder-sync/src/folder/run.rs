@@ -9,7 +9,7 @@ use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
-use super::ignore_files::{IGNORE_MEMORY_FILE, IgnoreFiles};
+use super::ignore_files::IgnoreFiles;
 use super::in_use::{Databases, Planner, contested_files};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::location::{PairLocation, RemotePaths};
@@ -105,7 +105,7 @@ impl FolderSync {
     pub fn open(deps: FolderDeps, settings: FolderSettings) -> Result<Self> {
         deps.own_files.check_outside(&deps.local)?;
         let journal = Mutex::new(Journal::open(&deps.data_dir)?);
-        let ignore_files = Arc::new(IgnoreFiles::open(deps.data_dir.join(IGNORE_MEMORY_FILE))?);
+        let ignore_files = Arc::new(IgnoreFiles::open_synced(&deps.data_dir)?);
         let start_over = AtomicBool::new(settings.start_over);
         let ids = Mutex::new(0..0);
         let changed = Mutex::new(ChangedFolders::All);
@@ -552,6 +552,8 @@ impl FolderSync {
                 separations.clone()
             };
             drop(journal);
+            // After a crash, the next run would not see the moves that the patterns have to follow.
+            self.ignore_files.save()?;
 
             // The actions may also create folders to move items into. That must wait for the full
             // comparison, because the contents of a folder count as compared once it is created.

@@ -75,7 +75,7 @@ pub enum UploadEvent<'a> {
     Skipped(&'a Path, Error),
     /// An ignore file excludes an item inside one of the sources.
     Ignored(&'a Path),
-    /// An ignore file is missing, and its last patterns have been applied.
+    /// Patterns have been applied although their file is missing, or their folder has been renamed.
     Warning(String),
 }
 
@@ -245,7 +245,9 @@ impl<'a> Upload<'a> {
                 (deps.on_event)(UploadEvent::Skipped(&shown, error));
                 continue;
             }
-            if let Err(error) = filter.enter(&absolute, &names) {
+            if stat.kind == FileType::Directory
+                && let Err(error) = filter.enter(&absolute, stat.change_token.id, &names)
+            {
                 (deps.on_event)(UploadEvent::Skipped(&shown, error));
                 continue;
             }

@@ -1,5 +1,5 @@
 //! Applies the ignore files to the sources of an [`Upload`](super::Upload). All of a user's
-//! uploads share one memory, so that the patterns of a file that disappears still apply.
+//! uploads share one memory, so that patterns outlive their file, and follow a renamed folder.
 //!
 //! Paths are absolute, and the root is the root directory.
 
@@ -25,7 +25,7 @@ pub(super) struct UploadFilter<'a> {
     state_dir: &'a Path,
     /// `None` if the user wants the ignored items too.
     ignore_files: Option<IgnoreFiles>,
-    /// The folders above the sources whose ignore files have been read.
+    /// The folders whose ignore files have been read.
     entered: HashSet<TreePath>,
 }
 
@@ -47,7 +47,8 @@ impl<'a> UploadFilter<'a> {
         })
     }
 
-    /// Remembers the ignore files that have been read. Returns a warning for each that is missing.
+    /// Remembers the ignore files that have been read. Returns a warning for each that is missing,
+    /// and for each renamed folder that their patterns have followed.
     pub(super) fn finish(self) -> Result<Vec<String>> {
         let Some(files) = self.ignore_files.filter(|files| !files.is_empty()) else {
             return Ok(Vec::new());
@@ -68,7 +69,7 @@ impl<'a> UploadFilter<'a> {
             }
             saved => saved?,
         }
-        Ok(files.warnings(self.root))
+        Ok(files.warnings_within(self.root, |folder| self.entered.contains(folder)))
     }
 
     /// Checks a source that the user has named, which a shell's wildcard may have done for them.
@@ -90,8 +91,8 @@ impl<'a> UploadFilter<'a> {
                 // A folder that cannot be listed may still have a readable ignore file.
                 let listed = self.root.names(folder);
                 let names = listed.map_or_else(|_| vec![IGNORE_FILE.into()], |(_, names)| names);
-                self.enter(folder, &names)?;
-                self.entered.insert(folder.to_vec());
+                let id = self.root.folder_id(folder).unwrap_or_default();
+                self.enter(folder, id, &names)?;
             }
             if self.excludes(folders.last().copied().unwrap_or(path)) {
                 let message =
@@ -102,15 +103,19 @@ impl<'a> UploadFilter<'a> {
         Ok(())
     }
 
-    /// Reads the ignore file of a folder, if its `names` include one.
+    /// Reads the ignore file of the folder with `id`, if its `names` include one.
     ///
     /// # Errors
     /// `Invalid` or `TooLarge` if the file cannot work.
-    pub(super) fn enter(&self, folder: &[u8], names: &[Vec<u8>]) -> Result<()> {
-        match &self.ignore_files {
-            Some(files) => files.enter(self.root, in_root(folder), ItemId::default(), names),
-            None => Ok(()),
-        }
+    pub(super) fn enter(&mut self, folder: &[u8], id: ItemId, names: &[Vec<u8>]) -> Result<()> {
+        let Some(files) = &self.ignore_files else {
+            return Ok(());
+        };
+        let folder = in_root(folder);
+        files.check_last_path(self.root, folder, id);
+        files.enter(self.root, folder, id, names)?;
+        self.entered.insert(folder.to_vec());
+        Ok(())
     }
 
     /// Returns true if the entry at `path`, whose folder has been entered, is excluded.

@@ -8,6 +8,7 @@ mod displaced;
 mod faults;
 mod histories;
 mod ignore_files;
+mod ignored_moves;
 mod in_use;
 mod interrupted;
 mod links;

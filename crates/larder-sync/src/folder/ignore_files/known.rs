@@ -1,13 +1,14 @@
 //! The ignore files that have been found, and which of them decides about a path. Does no I/O.
 
+use super::inner::InnerPattern;
 use super::memory::Memory;
 use super::patterns::Patterns;
-use super::renames::NamedFolders;
+use super::renames::{FolderRename, NamedFolders};
 use crate::folder::entry::is_known_id;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
 use larder_policy::folder_sync::path::{ancestors, is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Maximum number of ignore files for one top folder.
@@ -18,6 +19,9 @@ const MAX_TOTAL_BYTES: usize = 16 << 20;
 pub(super) const MAX_DELETED_FOLDERS: usize = 1000;
 /// A name that only a pattern for every name matches.
 pub(super) const ANY_NAME: &[u8] = b"\x01";
+
+/// Patterns that apply inside one folder, each with the folder of its ignore file.
+pub(super) type PatternsInside<'a> = BTreeSet<(TreePath, &'a InnerPattern)>;
 
 #[derive(Default)]
 pub(super) struct KnownFiles {
@@ -155,6 +159,46 @@ impl KnownFiles {
         }
     }
 
+    /// Returns the patterns of the files in and above the subfolder `path` that can match below it.
+    pub(super) fn patterns_inside(&self, path: &[u8]) -> PatternsInside<'_> {
+        let mut files = self.files_above(path);
+        files.insert(path.to_vec(), TreePath::new());
+
+        let mut found = PatternsInside::new();
+        for (folder, path) in &files {
+            let Some(file) = self.by_folder.get(folder) else {
+                continue;
+            };
+            for named in file.folders.former_paths(path).chain([path.clone()]) {
+                let patterns = file.content.patterns.inside(&named).into_iter();
+                found.extend(patterns.map(|pattern| (folder.clone(), pattern)));
+            }
+        }
+        found
+    }
+
+    /// Returns the renames that patterns follow, with paths that are relative to the top folder.
+    pub(super) fn renames(&self) -> Vec<FolderRename> {
+        let mut found = Vec::new();
+        for (folder, file) in &self.by_folder {
+            let from_top = |path: &[u8]| {
+                if !is_above(folder) {
+                    return Some(join(folder, path));
+                }
+                let (_, top) = self.above.iter().find(|(above, _)| above == folder)?;
+                is_below(path, top).then(|| relative(path, top).to_vec())
+            };
+            for rename in &file.folders.renames {
+                if let Some(named) = from_top(&rename.named)
+                    && let Some(current) = from_top(&rename.current)
+                {
+                    found.push(FolderRename { named, current });
+                }
+            }
+        }
+        found
+    }
+
     /// Returns the folders whose files apply to the subfolder `path`, each with the path from there.
     fn files_above(&self, path: &[u8]) -> BTreeMap<TreePath, TreePath> {
         let mut found = BTreeMap::new();
@@ -233,11 +277,10 @@ impl KnownFiles {
         file.presence = Presence::Broken;
     }
 
-    /// If the folder with the id `folder_id` has moved to `folder`, moves its patterns along.
-    pub(super) fn follow_move(&mut self, folder: &[u8], folder_id: ItemId) {
-        let Some((from, moved)) = self.departed.remove(&folder_id) else {
-            return;
-        };
+    /// If the folder with the id `folder_id` has moved to `folder`, moves its patterns along, and
+    /// returns its former path.
+    pub(super) fn follow_move(&mut self, folder: &[u8], folder_id: ItemId) -> Option<TreePath> {
+        let (from, moved) = self.departed.remove(&folder_id)?;
         let is_left_behind = self.by_folder.get(&from).is_some_and(|file| {
             Arc::ptr_eq(&file.content, &moved.content)
                 && !matches!(file.presence, Presence::Present(_))
@@ -251,6 +294,7 @@ impl KnownFiles {
             ..moved
         };
         self.by_folder.insert(folder.to_vec(), file);
+        Some(from)
     }
 
     /// Forgets the patterns of deleted folders, once there are too many.

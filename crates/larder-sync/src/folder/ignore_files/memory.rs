@@ -4,12 +4,13 @@ use super::renames::NamedFolders;
 use larder_core::{Error, Result, Timestamp};
 use larder_policy::folder_sync::ItemId;
 use larder_store::log::Disk;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The [`Memory`] of a synced folder, in the pair's data directory.
-pub(in crate::folder) const IGNORE_MEMORY_FILE: &str = "ignore-files.json";
+pub(super) const IGNORE_MEMORY_FILE: &str = "ignore-files.json";
 /// The folder in a data directory with a JSON file for each published or shown folder, which
 /// remembers its ignore files.
 pub const IGNORE_MEMORY_DIR: &str = "ignore-files";
@@ -33,29 +34,27 @@ pub(super) struct RememberedFile {
     pub(super) folders: NamedFolders,
 }
 
-impl Memory {
-    /// Reads the file at `path`, if it exists.
-    pub(super) fn read(path: &Path) -> Result<Option<Self>> {
-        let json = match std::fs::read(path) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|e| Error::io(path.display().to_string(), e))?,
-        };
-        serde_json::from_slice(&json).map(Some).map_err(|_| {
-            Error::corrupt(format!(
-                "{} is damaged: check that no .larderignore is missing, and move that file elsewhere",
-                path.display()
-            ))
-        })
-    }
+/// Reads the JSON file at `path`, if it exists.
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    let json = match std::fs::read(path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|e| Error::io(path.display().to_string(), e))?,
+    };
+    serde_json::from_slice(&json).map(Some).map_err(|_| {
+        Error::corrupt(format!(
+            "{} is damaged: check that no .larderignore is missing, and move that file elsewhere",
+            path.display()
+        ))
+    })
+}
 
-    /// Replaces the file at `path`, and creates its folder if necessary.
-    pub(super) fn write(&self, path: &Path) -> Result<()> {
-        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(Error::invalid(format!("{} is not a file", path.display())));
-        };
-        let disk = Disk::new(dir.to_owned(), None);
-        disk.create_root()?;
-        let json = serde_json::to_vec(self).expect("plain values always serialize");
-        disk.replace(&name.to_string_lossy(), &json)
-    }
+/// Replaces the file at `path`, and creates its folder if necessary.
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(Error::invalid(format!("{} is not a file", path.display())));
+    };
+    let disk = Disk::new(dir.to_owned(), None);
+    disk.create_root()?;
+    let json = serde_json::to_vec(value).expect("plain values always serialize");
+    disk.replace(&name.to_string_lossy(), &json)
 }

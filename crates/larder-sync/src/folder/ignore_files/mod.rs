@@ -10,20 +10,23 @@
 //! - `patterns` parses and matches the lines of a file, and `file` reads it.
 //! - `known` decides which file applies to a path, and `memory` stores the files across restarts.
 //! - `renames` makes patterns follow the folders on their paths.
+//! - `moves` keeps them applying to a folder that the server has moved out of their reach. `inner`
+//!   tells which patterns reach into a folder.
 
 mod file;
+mod inner;
 mod known;
 mod memory;
+mod moves;
 mod patterns;
 mod renames;
 
 pub(super) use file::{IGNORE_FILE, MAX_IGNORE_FILE_BYTES, is_ignore_file};
 pub(super) use known::relative;
 pub use memory::IGNORE_MEMORY_DIR;
-pub(super) use memory::IGNORE_MEMORY_FILE;
 pub(super) use patterns::{Patterns, pattern_for};
 
-use super::entry::EntryStat;
+use super::entry::{EntryStat, is_known_id};
 use super::root::LocalRoot;
 use file::{Found, check_spelling, is_misspelled};
 use known::{
@@ -31,9 +34,10 @@ use known::{
 };
 use larder_core::{Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
-use larder_policy::folder_sync::path::{ancestors, rebase};
+use larder_policy::folder_sync::path::{ancestors, join, rebase};
 use larder_policy::folder_sync::{ItemId, TreePath};
-use memory::{Memory, RememberedFile};
+use memory::{IGNORE_MEMORY_FILE, Memory, RememberedFile, read_json, write_json};
+use moves::MovedFolders;
 use parking_lot::RwLock;
 use renames::{FolderRename, is_within};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
@@ -42,6 +46,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The ignore files that apply to a top folder and its subfolders.
 ///
@@ -52,6 +57,8 @@ pub(crate) struct IgnoreFiles {
     /// Where the patterns are stored, unless they are needed only once.
     memory_file: Option<PathBuf>,
     state: RwLock<KnownFiles>,
+    /// Is locked after `state`.
+    moves: RwLock<MovedFolders>,
 }
 
 impl IgnoreFiles {
@@ -61,7 +68,7 @@ impl IgnoreFiles {
     /// `Corrupt`, or any local I/O error.
     pub(crate) fn open(memory_file: PathBuf) -> Result<Self> {
         let mut known = KnownFiles::default();
-        if let Some(memory) = Memory::read(&memory_file)? {
+        if let Some(memory) = read_json::<Memory>(&memory_file)? {
             let shown = memory_file.display().to_string();
             for (folder, remembered) in &memory.files {
                 let text = &remembered.text;
@@ -80,6 +87,15 @@ impl IgnoreFiles {
         Ok(Self {
             memory_file: Some(memory_file),
             state: RwLock::new(known),
+            moves: RwLock::default(),
+        })
+    }
+
+    /// Like [`IgnoreFiles::open`], for the synced folder whose state is in `data_dir`.
+    pub(super) fn open_synced(data_dir: &Path) -> Result<Self> {
+        Ok(Self {
+            moves: RwLock::new(MovedFolders::open(data_dir)?),
+            ..Self::open(data_dir.join(IGNORE_MEMORY_FILE))?
         })
     }
 
@@ -93,6 +109,8 @@ impl IgnoreFiles {
         let Some(path) = &self.memory_file else {
             return Ok(());
         };
+        self.moves.write().save()?;
+
         let mut known = self.state.write();
         let mut memory = Memory {
             files: BTreeMap::new(),
@@ -108,7 +126,7 @@ impl IgnoreFiles {
         }
 
         if known.saved.as_ref() != Some(&memory) {
-            memory.write(path)?;
+            write_json(path, &memory)?;
             known.saved = Some(memory);
         }
         Ok(())
@@ -124,13 +142,24 @@ impl IgnoreFiles {
 
         let mut known = self.state.write();
         known.saved = latest.saved;
-        for (folder, file) in latest.by_folder {
-            let has_read =
-                (known.by_folder.get(&folder)).is_some_and(|own| own.presence != Presence::Unknown);
-            if !has_read {
-                known.by_folder.insert(folder, file);
+        let mut read_ids = BTreeSet::new();
+        let mut others = latest.by_folder;
+        for (folder, file) in &mut known.by_folder {
+            if file.presence == Presence::Unknown {
+                continue;
+            }
+            if let Some(other) = others.remove(folder) {
+                file.folders.merge(other.folders);
+            }
+            end_renames(root, folder, file);
+            if is_known_id(file.folder_id) {
+                read_ids.insert(file.folder_id);
             }
         }
+        // A file that has moved with its folder no longer applies at the old path.
+        others.retain(|_, file| !read_ids.contains(&file.folder_id));
+        known.by_folder.extend(others);
+
         if known.by_folder.len() > MAX_DELETED_FOLDERS {
             let files = &mut known.by_folder;
             files.retain(|folder, _| !is_absent(&local_path(root, folder)));
@@ -145,12 +174,13 @@ impl IgnoreFiles {
         self.state.write().adopted_at.get_or_insert(now);
     }
 
-    /// Reads the known files again, and looks for files in and above the top folder.
+    /// Reads the known files again, and looks for files in and above the top folder. The patterns in
+    /// `exclude_list` follow the server's moves too.
     ///
     /// # Errors
     /// `Invalid` or `TooLarge` if a file in or above the top folder cannot work. A file in a
     /// subfolder fails only once a scan gets there, because that folder may be ignored by now.
-    pub(super) fn refresh(&self, root: &LocalRoot) -> Result<()> {
+    pub(super) fn refresh(&self, root: &LocalRoot, exclude_list: &Arc<Patterns>) -> Result<()> {
         let above = folders_above(&root.absolute(b""));
         let mut known = self.state.write();
         let is_new_place = known.above != above;
@@ -178,14 +208,30 @@ impl IgnoreFiles {
             let _ = self.read(root, &folder);
         }
 
-        // A rename ends with its folder, or with the last pattern that needs it.
-        for (folder, file) in &mut self.state.write().by_folder {
-            file.folders.renames.retain(|rename| {
-                let current = local_path(root, folder).join(OsStr::from_bytes(&rename.current));
-                file.content.patterns.lead_through(&rename.named) && !is_absent(&current)
-            });
+        let mut known = self.state.write();
+        for (folder, file) in &mut known.by_folder {
+            end_renames(root, folder, file);
         }
+        let is_gone = |folder: &[u8]| is_absent(&local_path(root, folder));
+        self.moves.write().refresh(&known, exclude_list, is_gone);
         Ok(())
+    }
+
+    /// Looks at the path where the folder with `id` was last seen with a file, unless that is `path`.
+    /// Without a [refresh](IgnoreFiles::refresh), this lets [`IgnoreFiles::enter`] notice a move.
+    pub(super) fn check_last_path(&self, root: &LocalRoot, path: &[u8], id: ItemId) {
+        let known = self.state.read();
+        let mut files = known.by_folder.iter();
+        let last = files.find(|(folder, file)| file.folder_id == id && *folder != path);
+        let last = last.map(|(folder, _)| folder.clone());
+        drop(known);
+
+        if let Some(folder) = last
+            && is_known_id(id)
+        {
+            // A file that cannot work fails only once its own folder is entered.
+            let _ = self.read(root, &folder);
+        }
     }
 
     /// Reads the file of a folder that has just been listed, if `names` includes one. If the folder
@@ -202,6 +248,7 @@ impl IgnoreFiles {
     ) -> Result<()> {
         let mut known = self.state.write();
         known.enter_named_folder(folder, id);
+        self.moves.write().enter(folder, id);
         let is_known = known.by_folder.contains_key(folder) || known.departed.contains_key(&id);
         drop(known);
         if !is_known && !names.iter().any(|name| is_ignore_file(name)) {
@@ -209,7 +256,9 @@ impl IgnoreFiles {
         }
 
         let mut known = self.state.write();
-        known.follow_move(folder, id);
+        if let Some(from) = known.follow_move(folder, id) {
+            self.moves.write().follow_ignore_file(&from, folder);
+        }
         if names.iter().any(|name| is_misspelled(name)) {
             known.mark_broken(folder);
         }
@@ -220,6 +269,13 @@ impl IgnoreFiles {
     /// Makes the patterns follow the folder `from`, which the server has moved to `to`.
     pub(super) fn follow_rename(&self, from: &[u8], to: &[u8]) {
         self.state.write().follow_rename(from, to);
+    }
+
+    /// Keeps the patterns that [`IgnoreFiles::follow_rename`] has left behind applying to the folder
+    /// `to`. `is_whole` is true if the local folder moves with its ignore files.
+    pub(super) fn follow_server_move(&self, from: &[u8], to: &[u8], is_whole: bool) {
+        let known = self.state.read();
+        self.moves.write().follow(&known, from, to, is_whole);
     }
 
     /// Looks for changes to the files that apply to the entries of `folders`. Returns true if that
@@ -324,11 +380,13 @@ impl IgnoreFiles {
         let mut known = self.state.write();
         known.update(folder, presence, Some(folder_id));
         let earlier = known.by_folder.remove(folder);
+        let mut folders = earlier.map(|file| file.folders).unwrap_or_default();
+        folders.retain_needed(&content.patterns);
         let file = KnownFile {
             content,
             folder_id,
             presence,
-            folders: earlier.map(|file| file.folders).unwrap_or_default(),
+            folders,
         };
         known.by_folder.insert(folder.to_vec(), file);
         Ok(())
@@ -353,16 +411,20 @@ impl IgnoreFiles {
     pub(crate) fn hash(&self) -> u64 {
         let known = self.state.read();
         let folders = known.by_folder.keys();
-        folders.fold(0, |hash, folder| hash ^ known.fingerprint(folder))
+        let moves_hash = self.moves.read().hash();
+        folders.fold(moves_hash, |hash, folder| hash ^ known.fingerprint(folder))
     }
 
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
     pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
-        self.state.read().decide(path, is_folder, |_, _| true) == Some(true)
+        let known = self.state.read();
+        known.decide(path, is_folder, |_, _| true) == Some(true)
+            || self.moves.read().excludes(&known, path, is_folder)
     }
 
     /// Like [`IgnoreFiles::excludes`], once the folder `from`, which contains `path`, has moved to
-    /// `to` with its ignore files.
+    /// `to` with its ignore files. What an earlier move on the server excludes stays excluded, but the
+    /// patterns that this move leaves behind do not count, because their items should stay with them.
     pub(super) fn excludes_after_move(
         &self,
         path: &[u8],
@@ -370,6 +432,10 @@ impl IgnoreFiles {
         (from, to): (&[u8], &[u8]),
     ) -> bool {
         let known = self.state.read();
+        if self.moves.read().excludes(&known, path, is_folder) {
+            return true;
+        }
+
         let inside = known.decide(path, is_folder, |folder, file| {
             is_within(folder, from) && matches!(file.presence, Presence::Present(_))
         });
@@ -406,9 +472,18 @@ impl IgnoreFiles {
     }
 
     /// Returns a warning for each file that is missing, and whose patterns therefore still apply,
-    /// for each renamed folder that patterns follow, and for a file above that excludes the contents
-    /// of the top folder.
+    /// for each renamed or moved folder that patterns follow, and for a file above that excludes the
+    /// contents of the top folder.
     pub(super) fn warnings(&self, root: &LocalRoot) -> Vec<String> {
+        self.warnings_within(root, |_| true)
+    }
+
+    /// Like [`IgnoreFiles::warnings`], but only for the renamed folders that `is_visited` accepts.
+    pub(super) fn warnings_within(
+        &self,
+        root: &LocalRoot,
+        is_visited: impl Fn(&[u8]) -> bool,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         let known = self.state.read();
         for (folder, file) in &known.by_folder {
@@ -423,7 +498,9 @@ impl IgnoreFiles {
             for FolderRename { named, current } in &file.folders.renames {
                 // A pattern such as `day*/raw` may cover the new path by itself.
                 let patterns = &file.content.patterns;
-                if patterns.pattern_through(named) != patterns.pattern_through(current) {
+                if patterns.pattern_through(named) != patterns.pattern_through(current)
+                    && is_visited(&join(folder, current))
+                {
                     let [named, current] = [named, current].map(|it| String::from_utf8_lossy(it));
                     warnings.push(format!(
                         "{} has patterns for {named}, which was renamed to {current}, so they apply \
@@ -431,6 +508,21 @@ impl IgnoreFiles {
                         local_path(root, folder).join(IGNORE_FILE).display()
                     ));
                 }
+            }
+        }
+
+        let mut reported = BTreeSet::new();
+        for moved in self.moves.read().needed(&known) {
+            let path = local_path(root, &moved.current);
+            let is_deleted = moved.id.is_some() && is_absent(&path);
+            if !is_deleted && reported.insert(path.clone()) {
+                let [former, current] =
+                    [&moved.former, &moved.current].map(|it| String::from_utf8_lossy(it));
+                warnings.push(format!(
+                    "{former} was moved to {current} on the server, so the ignore patterns for the old \
+                     path apply there too; repeat them in {}, with ! in front to include the items",
+                    path.join(IGNORE_FILE).display()
+                ));
             }
         }
         drop(known);
@@ -482,6 +574,14 @@ fn folders_above(top: &Path) -> Vec<(TreePath, TreePath)> {
     folders
         .filter_map(|folder| Some((bytes(folder), bytes(top.strip_prefix(folder).ok()?))))
         .collect()
+}
+
+/// Ends each rename of the `file` in `folder` with its folder, or with the last pattern that needs it.
+fn end_renames(root: &LocalRoot, folder: &[u8], file: &mut KnownFile) {
+    file.folders.retain_needed(&file.content.patterns);
+    file.folders.renames.retain(|rename| {
+        !is_absent(&local_path(root, folder).join(OsStr::from_bytes(&rename.current)))
+    });
 }
 
 fn is_absent(path: &Path) -> bool {

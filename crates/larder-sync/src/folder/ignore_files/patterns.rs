@@ -4,6 +4,7 @@
 //! and brackets. Each line is therefore translated first. A line that git would accept although it
 //! cannot match what its author meant is an error.
 
+use super::inner::{InnerPattern, InnerPatterns};
 use ignore::Match;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use larder_core::{Error, Result};
@@ -13,6 +14,7 @@ use std::iter::Peekable;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::str::Chars;
+use std::sync::OnceLock;
 use unicode_normalization::UnicodeNormalization;
 
 /// The result of translating part of a line. The error completes the sentence "Line 3 …".
@@ -23,6 +25,10 @@ pub(in crate::folder) struct Patterns {
     items: Gitignore,
     /// Matches the folders on the paths of the patterns, such as `a` and `a/b` for `a/b/*.key`.
     folders: Gitignore,
+    /// The translated lines.
+    globs: Vec<String>,
+    /// Is needed only once the server has moved a folder.
+    inner: OnceLock<InnerPatterns>,
 }
 
 impl Patterns {
@@ -31,6 +37,8 @@ impl Patterns {
         Self {
             items: Gitignore::empty(),
             folders: Gitignore::empty(),
+            globs: Vec::new(),
+            inner: OnceLock::new(),
         }
     }
 
@@ -47,7 +55,7 @@ impl Patterns {
         // Editors on Windows may start the file with a byte order mark, which git skips too.
         let text = text.trim_start_matches('\u{feff}');
         let mut builder = GitignoreBuilder::new("");
-        let mut folder_globs = BTreeSet::new();
+        let mut globs = Vec::new();
         for (line, number) in text.split('\n').zip(1_u32..) {
             let line = line.strip_suffix('\r').unwrap_or(line);
             let error = |reason| Error::invalid(format!("line {number} of {file} {reason}"));
@@ -61,18 +69,23 @@ impl Patterns {
                 if let Some(glob) = translate(&form).map_err(error)? {
                     let added = builder.add_line(Some(position.clone()), &glob);
                     added.map_err(|_| error("is not a valid pattern"))?;
-                    folder_globs.extend(folders_on_path(&glob).map(str::to_owned));
+                    globs.push(glob);
                 }
             }
         }
 
         let mut folders = GitignoreBuilder::new("");
-        for glob in folder_globs {
+        for glob in BTreeSet::from_iter(globs.iter().flat_map(|glob| folders_on_path(glob))) {
             // A slash between brackets separates no folders, and leaves an invalid pattern.
-            let _ = folders.add_line(None, &glob);
+            let _ = folders.add_line(None, glob);
         }
         match (builder.build(), folders.build()) {
-            (Ok(items), Ok(folders)) => Ok(Self { items, folders }),
+            (Ok(items), Ok(folders)) => Ok(Self {
+                items,
+                folders,
+                globs,
+                inner: OnceLock::new(),
+            }),
             _ => Err(Error::invalid(format!("{file} has too many patterns"))),
         }
     }
@@ -98,6 +111,12 @@ impl Patterns {
             None if !folder.is_ascii() => find(&composed(folder)),
             found => found,
         }
+    }
+
+    /// Returns what is left of the patterns inside `folder`.
+    pub(super) fn inside(&self, folder: &[u8]) -> Vec<&InnerPattern> {
+        let inner = self.inner.get_or_init(|| InnerPatterns::new(&self.globs));
+        inner.inside(&composed(folder))
     }
 
     /// Returns whether the last pattern that matches `path` excludes it, or `None` if none matches.

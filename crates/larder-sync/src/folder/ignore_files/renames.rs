@@ -70,6 +70,22 @@ impl NamedFolders {
         }
     }
 
+    /// Adds the folders that another process has recorded.
+    pub(super) fn merge(&mut self, other: Self) {
+        for id in other.ids {
+            push_new(&mut self.ids, id);
+        }
+        for rename in other.renames {
+            push_new(&mut self.renames, rename);
+        }
+    }
+
+    /// Ends the renames that `patterns` no longer need.
+    pub(super) fn retain_needed(&mut self, patterns: &Patterns) {
+        self.renames
+            .retain(|rename| patterns.lead_through(&rename.named));
+    }
+
     /// Returns the paths by which `patterns` lead through the folder at `path`.
     fn named_paths(&self, patterns: &Patterns, path: &[u8]) -> Vec<TreePath> {
         let paths = self.former_paths(path).chain([path.to_vec()]);

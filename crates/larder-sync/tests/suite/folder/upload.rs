@@ -491,6 +491,60 @@ fn patterns_of_an_earlier_copy_outlive_their_file() {
 }
 
 #[test]
+fn patterns_of_an_earlier_copy_follow_a_renamed_folder() {
+    // The renamed folder is inside the source, the source itself, or above the source.
+    for source in ["app", "app/{}", "app/{}/api"] {
+        let device = Device::new(&server());
+        device.write("app/.larderignore", "work/api/*.key");
+        for path in ["app/work/api/a.key", "app/work/api/main.c", "app/notes"] {
+            device.write(path, path);
+        }
+        let copy = |folder| upload(&device, &[&source.replace("{}", folder)]);
+        assert_eq!(copy("work").ignored_count, 1);
+
+        for (from, to) in [("work", "job"), ("job", "last")] {
+            device.rename(&format!("app/{from}"), &format!("app/{to}"));
+            let outcome = copy(to);
+            assert_eq!(outcome.ignored_count, 1);
+            let renamed = format!("renamed to {to}");
+            assert!(matches!(&outcome.warnings[..], [only] if only.contains(&renamed)));
+        }
+        assert_eq!(upload(&device, &["app/last/api/a.key"]).skipped.len(), 1);
+        assert!(upload(&device, &["app/notes"]).warnings.is_empty());
+        let copied = super::ignore_files::on_server(&device);
+        assert!(!copied.iter().any(|path| path.contains(".key")));
+
+        // Both remedies of the warning work.
+        for (patterns, ignored_count) in [("last/api/*.key", 1), ("", 0)] {
+            device.write("app/.larderignore", patterns);
+            let outcome = copy("last");
+            assert_eq!(outcome.ignored_count, ignored_count);
+            assert!(outcome.warnings.is_empty());
+        }
+    }
+}
+
+#[test]
+fn remembered_patterns_follow_the_folder_of_their_file_between_copies() {
+    let device = Device::new(&server());
+    device.write("app/.larderignore", "work/*.key");
+    device.write("app/work/a.key", "secret");
+    upload(&device, &["app"]);
+
+    device.rename("app/work", "app/job");
+    device.rename("app", "second");
+    assert_eq!(upload(&device, &["second"]).ignored_count, 1);
+    device.remove("second/.larderignore");
+    device.rename("second", "third");
+    assert_eq!(upload(&device, &["third"]).ignored_count, 1);
+    assert!(super::ignore_files::on_server(&device).is_empty());
+
+    device.write("app/work/b.key", "public");
+    let outcome = upload(&device, &["app"]);
+    assert!(outcome.ignored_count == 0 && outcome.warnings.is_empty());
+}
+
+#[test]
 fn only_a_repeated_copy_adds_to_a_folder_with_a_link() {
     for is_move in [false, true] {
         let (server, _) = devices(["public/in/flyer"]);
