@@ -89,7 +89,8 @@ pub enum OutboxStep {
         /// The second name and the node it must refer to.
         b: (Location, NodeId),
     },
-    /// Restores a node if it is deleted.
+    /// Restores a deleted node. Does nothing if the node already has this name, and is rejected if
+    /// the node is elsewhere in the tree.
     Undelete {
         /// The node.
         node: NodeId,

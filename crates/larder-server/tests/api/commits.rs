@@ -770,7 +770,12 @@ fn a_rejection_names_its_step_and_reason() {
         node: NodeId(999),
         to: at("b"),
     };
+    let undelete_of_live_file = OutboxStep::Undelete {
+        node: world.put(NodeId::ROOT, "f", b"f").id,
+        to: at("b"),
+    };
     for (step, reason) in [
+        (undelete_of_live_file, "changed"),
         (folder(FIRST_ID + 2, at("a")), "changed"),
         (
             folder(FIRST_ID + 2, location(NodeId(FIRST_ID), "b")),

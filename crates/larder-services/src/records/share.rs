@@ -103,12 +103,16 @@ impl ShareLink {
     ///
     /// Returns [`NodeId::NOWHERE`] if the link's folder was deleted, and only still exists as the
     /// path to a late change or to excluded items, because nobody has decided to share it again.
+    /// The same applies to a purged item that a device has created again.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
-        if let Some(record) =
-            catalog.record(RawTable::Settings, &settings::revived_at(self.node))?
-            && let Ok(revived_at) = record.try_into()
-            && self.created_at.0 < i64::from_be_bytes(revived_at)
-        {
+        let current = if self.is_parcel() {
+            self.node
+        } else {
+            documents::current_node(catalog, self.node)?
+        };
+        let has_ended = self.is_older_than_revival(catalog, self.node)?
+            || (current != self.node && self.is_older_than_revival(catalog, current)?);
+        if has_ended {
             return Ok(NodeId::NOWHERE);
         }
 
@@ -116,12 +120,17 @@ impl ShareLink {
         if removal.is_some() && removal != self.known_removal {
             return Ok(NodeId::NOWHERE);
         }
+        Ok(current)
+    }
 
-        if self.is_parcel() {
-            Ok(self.node)
-        } else {
-            documents::current_node(catalog, self.node)
-        }
+    fn is_older_than_revival(
+        &self,
+        catalog: &dyn Catalog,
+        node: NodeId,
+    ) -> larder_core::Result<bool> {
+        let record = catalog.record(RawTable::Settings, &settings::revived_at(node))?;
+        let revived_at = record.and_then(|bytes| bytes.try_into().ok());
+        Ok(revived_at.is_some_and(|bytes| self.created_at.0 < i64::from_be_bytes(bytes)))
     }
 
     /// Returns the key of the link with this secret, or `None` if the secret is malformed. Secrets

@@ -9,6 +9,7 @@ mod identities;
 mod idle;
 mod invites;
 mod labels;
+mod late_changes;
 mod members;
 mod moves;
 mod names;

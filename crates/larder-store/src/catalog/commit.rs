@@ -76,6 +76,8 @@ pub enum Expect {
     Content(NodeId, ManifestRoot),
     /// The file has this content, or else is not in the tree.
     ContentUnlessDeleted(NodeId, ManifestRoot),
+    /// The node has this name, or else is not in the tree.
+    DeletedOrAt(NodeId, Location),
     /// The node is in the tree: neither the node nor an ancestor is deleted. Fails with
     /// `Unavailable` if one of them is a draft folder.
     Alive(NodeId),
@@ -217,8 +219,7 @@ pub enum Op {
         node: NodeId,
     },
     /// Like [`Op::Expire`], for a node that is deleted or in a deleted folder. A file is deleted at
-    /// once with its versions, so that nothing can revive it. Errors: `Conflict` if the node is in
-    /// the tree, or has several names.
+    /// once with its versions. Errors: `Conflict` if the node is in the tree, or has several names.
     Withdraw {
         /// The node.
         node: NodeId,
@@ -331,8 +332,8 @@ pub enum Op {
         to: Location,
     },
     /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the
-    /// node is in the tree. Errors: `Unavailable` as for [`Expect::Alive`]; `Conflict` for a
-    /// folder that has [moved to another project](super::moves).
+    /// node is in the tree. Errors: `NotFound` if it was permanently deleted; `Unavailable` as for
+    /// [`Expect::Alive`]; `Conflict` for a folder that has [moved to another project](super::moves).
     Revive {
         /// The node.
         node: NodeId,
@@ -346,6 +347,11 @@ pub enum Op {
         node: NodeId,
         /// The folder and name to restore to.
         to: Location,
+    },
+    /// Ends the share links that were made for a node's id so far.
+    EndLinks {
+        /// The node.
+        node: NodeId,
     },
     /// Deletes history older than `before`: old versions, and deleted nodes with their contents.
     /// Only garbage collection uses this, before its mark phase.

@@ -182,7 +182,10 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             (expect, Vec::new())
         }
         OutboxStep::Undelete { node, to } => (
-            vec![expect_parent_alive(&to)],
+            vec![
+                expect_parent_alive(&to),
+                Expect::DeletedOrAt(node, to.clone()),
+            ],
             vec![Op::Revive { node, to }],
         ),
         OutboxStep::UndeleteEmpty { node, to } => (
@@ -201,6 +204,7 @@ fn expect_parent_alive((parent, _): &Location) -> Expect {
 }
 
 fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {
+    let was_purged = source.generation() > 0;
     let NodeWithXattrs { node, xattrs, .. } = source;
     let id = node.id;
     let attrs = Attrs {
@@ -232,6 +236,10 @@ fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {
         mode: XattrMode::Any,
     }));
     ops.push(Op::SetAttrs { node: id, attrs });
+    // The new node has the id of the purged one, but nobody has decided to share it.
+    if was_purged {
+        ops.push(Op::EndLinks { node: id });
+    }
     ops
 }
 

@@ -61,6 +61,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         | Op::SetAuthor(_)
         | Op::MarkApplied(_)
         | Op::AdvanceTime
+        | Op::EndLinks { .. }
         | Op::Conceal { .. }
         | Op::Discard { .. }
         | Op::Expire { .. }

@@ -75,10 +75,10 @@ pub mod settings {
         format!("last-undo-{user}").into_bytes()
     }
 
-    /// Returns the key for the time at which a deleted folder last came back without its contents.
-    /// The value is in nanoseconds, as 8 big-endian bytes.
-    pub fn revived_at(folder: larder_core::NodeId) -> Vec<u8> {
-        format!("revived-at-{folder}").into_bytes()
+    /// Returns the key for the time at which a deleted folder last came back without its contents,
+    /// or a purged node was created again. The value is in nanoseconds, as 8 big-endian bytes.
+    pub fn revived_at(node: larder_core::NodeId) -> Vec<u8> {
+        format!("revived-at-{node}").into_bytes()
     }
 
     /// The download rate limit of the server or mount, as entered by the user.

@@ -307,7 +307,7 @@ impl Txn<'_> {
     }
 
     /// Records a deletion that is hidden from all listings and old enough for any purge to remove.
-    fn mark_for_purge(&mut self, mut node: Node, name: Name) -> Result<()> {
+    pub(super) fn mark_for_purge(&mut self, mut node: Node, name: Name) -> Result<()> {
         let id = node.id;
         let parent = NodeId::NOWHERE;
         node.parent = parent;

@@ -3,7 +3,7 @@
 use super::expect;
 use super::txn::Txn;
 use crate::catalog::{Expect, steps_to_ops};
-use larder_core::{ErrorKind, FailedStep, OutboxStep, Result, StepFailure};
+use larder_core::{ErrorKind, FailedStep, Node, NodeId, OutboxStep, Result, StepFailure};
 use std::collections::HashSet;
 
 /// Implements [`Catalog::find_failed_step`](crate::Catalog::find_failed_step).
@@ -51,11 +51,11 @@ fn check_history(
             let writes_it =
                 |step: &OutboxStep| step.subject() == Some(*node) && step.manifest_root().is_some();
             let lacks_content = txn.is_thinned(*node)? && !steps.iter().any(writes_it);
-            let is_purged = lacks_content || txn.find_node(*node)?.is_none();
+            let is_purged = lacks_content || find_unpurged(txn, *node)?.is_none();
             Ok(is_purged.then_some(StepFailure::Purged))
         }
         OutboxStep::Create { node: created, .. } => {
-            let Some(stored) = txn.find_node(created.node.id)? else {
+            let Some(stored) = find_unpurged(txn, created.node.id)? else {
                 return Ok(None);
             };
             // A server that was restored from a backup may have given the id to another node.
@@ -63,6 +63,14 @@ fn check_history(
             let is_deleted = is_same && !txn.is_visible(stored.id)?;
             Ok(is_deleted.then_some(StepFailure::Deleted))
         }
+        _ => Ok(None),
+    }
+}
+
+/// Returns a node that is in the tree or in the history.
+fn find_unpurged(txn: &Txn<'_>, id: NodeId) -> Result<Option<Node>> {
+    match txn.find_node(id)? {
+        Some(node) if !txn.is_purged(&node)? => Ok(Some(node)),
         _ => Ok(None),
     }
 }

@@ -72,6 +72,9 @@ pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
             Some(node) => node.manifest_root() == Some(root) || !txn.is_visible(*id)?,
             None => true,
         },
+        Expect::DeletedOrAt(id, (parent, name)) => {
+            txn.entry(*parent, name)? == Some(*id) || !txn.is_visible(*id)?
+        }
         Expect::Alive(id) => txn.is_visible(*id)?,
         Expect::Record(table, key, value) => txn.read(&keys::record(*table, key))? == *value,
         Expect::RecordVersion {

@@ -233,7 +233,7 @@ impl KvCatalog {
         let durability = commit.durability;
         let purge_list = self.purge_backlog.take(&*self.kv, &commit.ops, commit.at)?;
         let (committed, position) = self.run_within_quota(commit, |commit, quota| {
-            let txn = Txn::new(&*self.kv, commit.at, &purge_list, hooks);
+            let txn = Txn::new(&*self.kv, &self.next_id, commit.at, &purge_list, hooks);
             self.execute(txn, commit, quota, apply)
         })?;
         self.purge_backlog.put_back(purge_list, committed.purged);
@@ -411,7 +411,7 @@ impl Catalog for KvCatalog {
 
     fn find_failed_step(&self, steps: &[OutboxStep], at: Timestamp) -> Result<Option<FailedStep>> {
         let purge_list = PurgeList::default();
-        let mut txn = Txn::new(&*self.kv, at, &purge_list, None);
+        let mut txn = Txn::new(&*self.kv, &self.next_id, at, &purge_list, None);
 
         // The lock keeps commits out, so that all steps see the same tree.
         let totals = self.totals.lock();

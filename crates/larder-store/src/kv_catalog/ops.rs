@@ -68,6 +68,7 @@ impl Txn<'_> {
             Op::Undelete { node, to } => self.restore(node, to),
             Op::Revive { node, to } => self.revive(node, to),
             Op::ReviveEmpty { node, to } => self.revive_empty(node, to),
+            Op::EndLinks { node } => self.end_links(node),
             Op::SetTimes(times) => times::accept(self, times),
             Op::DescribeNames(changes) => {
                 times::describe_names(self, changes);
@@ -127,10 +128,12 @@ impl Txn<'_> {
         let is_local_range = new_node.id.0 >> RANGE_BITS == 0;
         let may_exist = !is_local_range || new_node.id.0 < self.totals.next_id;
         if may_exist && self.exists(new_node.id)? {
-            return Err(Error::invalid(format!(
-                "node id {} is already in use",
-                new_node.id
-            )));
+            let old = self.node(new_node.id)?;
+            if !self.is_purged(&old)? {
+                let message = format!("node id {} is already in use", old.id);
+                return Err(Error::invalid(message));
+            }
+            self.free_purged_id(&old)?;
         }
 
         if is_local_range && new_node.kind == NodeKind::Folder {

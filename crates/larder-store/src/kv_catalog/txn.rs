@@ -13,6 +13,7 @@ use larder_core::{
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
+use std::sync::atomic::AtomicU64;
 
 /// Callbacks that let a mirror take part in catalog operations, because it stores extra state about
 /// nodes.
@@ -61,6 +62,8 @@ pub(super) enum DeviceTime {
 /// lists what a mirror can do with it.
 pub struct Txn<'a> {
     kv: &'a dyn Kv,
+    /// The next id that the catalog assigns.
+    pub(super) next_id: &'a AtomicU64,
     /// The history that the commit purges.
     pub(super) purge_list: &'a PurgeList,
     /// Set for each commit of a mirror.
@@ -102,12 +105,14 @@ impl<'a> Txn<'a> {
     /// commit lock.
     pub(super) fn new(
         kv: &'a dyn Kv,
+        next_id: &'a AtomicU64,
         at: Timestamp,
         purge_list: &'a PurgeList,
         hooks: Option<&'a dyn TxnHooks>,
     ) -> Self {
         Self {
             kv,
+            next_id,
             purge_list,
             hooks,
             edits: BTreeMap::new(),

@@ -2,6 +2,7 @@
 //! `names` records name changes, and `queries` queries the history.
 
 mod names;
+mod purged;
 pub(super) mod queries;
 mod revive_empty;
 mod withdraw;
@@ -11,7 +12,7 @@ pub(super) use names::RetireAs;
 use super::txn::Txn;
 use super::{documents, keys, saves};
 use crate::catalog::record_keys::REVIVED_XATTR;
-use crate::catalog::{CatalogChange, Deleted, PurgedContent, RawTable};
+use crate::catalog::{CatalogChange, Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use revive_empty::forwarding_key;
 use std::collections::HashSet;
@@ -24,7 +25,7 @@ pub(super) fn has_one_name(file: &Node) -> bool {
 impl Txn<'_> {
     /// Implements [`Op::Revive`](crate::Op::Revive).
     pub(super) fn revive(&mut self, id: NodeId, to: Location) -> Result<()> {
-        if self.node(id)?.is_folder()
+        if self.unpurged_node(id)?.is_folder()
             && let Some(deleted) = self.nearest_deleted(id)?
             && self.read(&forwarding_key(deleted.id))?.is_some()
         {
@@ -36,11 +37,6 @@ impl Txn<'_> {
     /// Links a node under this name if it is not in the tree.
     fn relink(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
         let node = self.node(id)?;
-        // A late change can bring back a purged node, whose chunks a scan may have given up.
-        if self.is_expired(node.parent)? {
-            self.report_purged_content(PurgedContent::Tree(id));
-        }
-
         if node.nlink == 0 {
             return self.undelete(id, (parent, name));
         }

@@ -8,7 +8,7 @@ use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{Error, ErrorKind, Location, Node, NodeId, Result, Timestamp};
 
 /// The maximum number of changes in a commit that empties folders. Each entry is one change.
-const MAX_CHANGES: usize = 100_000;
+pub(super) const MAX_CHANGES: usize = 100_000;
 
 /// Returns the key of a node's record in [`RawTable::Forwardings`].
 pub(super) fn forwarding_key(id: NodeId) -> Vec<u8> {
@@ -18,7 +18,7 @@ pub(super) fn forwarding_key(id: NodeId) -> Vec<u8> {
 impl Txn<'_> {
     /// Implements [`Op::ReviveEmpty`](crate::Op::ReviveEmpty).
     pub(in crate::kv_catalog) fn revive_empty(&mut self, id: NodeId, to: Location) -> Result<()> {
-        if !self.node(id)?.is_folder() {
+        if !self.unpurged_node(id)?.is_folder() {
             let message = format!("node {id} is not a folder");
             return Err(Error::new(ErrorKind::NotADirectory, message));
         }
@@ -35,12 +35,18 @@ impl Txn<'_> {
 
             let now = self.at.0.to_be_bytes().to_vec();
             let has_moved = self.read(&forwarding_key(deleted.id))?.is_some();
-            let marker = if has_moved { None } else { Some(now.clone()) };
+            let marker = if has_moved { None } else { Some(now) };
             self.relink(id, to)?;
             self.put_xattr(id, REVIVED_XATTR, marker);
-            return self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now));
+            return self.end_links(id);
         }
         self.relink(id, to)
+    }
+
+    /// Implements [`Op::EndLinks`](crate::Op::EndLinks).
+    pub(in crate::kv_catalog) fn end_links(&mut self, id: NodeId) -> Result<()> {
+        let now = self.at.0.to_be_bytes().to_vec();
+        self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now))
     }
 
     /// Gives each entry of `folder` a deletion of its own, in place of the deletion of `deleted`,
@@ -53,7 +59,6 @@ impl Txn<'_> {
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
         let forwarding = self.read(&forwarding_key(deleted.id))?;
-        let is_expired = self.is_expired(folder)?;
 
         // Use the time of the original deletion, which also determines its author and its expiry.
         // An error discards the transaction, so the time need not be reset in that case.
@@ -67,9 +72,6 @@ impl Txn<'_> {
 
             if is_last_name && forwarding.is_some() {
                 self.write(forwarding_key(id), forwarding.clone());
-            }
-            if is_last_name && is_expired {
-                self.expire(id)?;
             }
         }
         self.at = commit_time;

@@ -30,7 +30,6 @@ impl Txn<'_> {
 
         self.report_contents(&node)?;
 
-        // A late change from a device could revive an expired file, and its versions with it.
         documents::ignore_damage(documents::forget(self, id))?;
         self.delete_permanently(&node)?;
         self.committed.purged += 1;

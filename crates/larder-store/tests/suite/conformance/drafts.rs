@@ -227,6 +227,18 @@ fn expiring_a_folder_expires_its_former_contents(s: &Session<'_>) {
     s.apply(unlink(ROOT, "link"));
     s.apply(unlink(ROOT, "top"));
     s.apply(Op::Expire { node: top });
+    for node in [top, removed, linked] {
+        let to = location(ROOT, "back");
+        assert_eq!(
+            s.expect_rejection(Op::Revive { node, to }),
+            ErrorKind::NotFound
+        );
+    }
+    let (node, to) = (top, location(ROOT, "back"));
+    assert_eq!(
+        s.expect_rejection(Op::ReviveEmpty { node, to }),
+        ErrorKind::NotFound
+    );
     for node in [top, removed] {
         assert_eq!(
             s.expect_rejection(Op::Undelete {

@@ -2,7 +2,9 @@
 
 use super::server::{HOME, PHOTOS, ROOT, Server, page_bodies};
 use crate::log::fixture::open;
-use larder_core::{ChunkId, Cursor, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Result};
+use larder_core::{
+    ChunkId, Cursor, ManifestRoot, Name, NodeContent, NodeId, NodeKind, ProjectNumber, Result,
+};
 use larder_store::catalog::{CatalogChange, NewNode, Unlink};
 use larder_store::kv::{KeyValue, Kv, WriteBatch};
 use larder_store::{Op, ProjectStore};
@@ -197,25 +199,37 @@ fn purged_content_is_gone_before_the_next_garbage_collection() {
 }
 
 #[test]
-fn a_purged_file_that_a_late_change_brings_back_keeps_its_chunks() {
-    let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let (server, _) = watched_server(folder.path(), 2);
-    let [revived, other] = [b"0", b"1"].map(|body| [ChunkId::from_body(body)]);
-    let name = Name::new("0").expect("the name is valid");
-    let node = server.catalog(HOME).lookup(ROOT, &name);
-    let node = node.expect("the file exists").id;
-    for file in ["0", "1"] {
-        purge(&server, HOME, file, |node, unlink| {
-            vec![unlink, Op::Expire { node }]
-        });
-    }
-    assert_eq!(missing_for_clients(&server, HOME, &other), other);
+fn a_new_file_with_the_id_of_a_purged_file_gets_none_of_its_chunks() {
+    for restarts in [false, true] {
+        let folder = tempfile::tempdir().expect("the temporary folder is created");
+        let mut server = Server::new(open(folder.path()));
+        let bodies: [&[u8]; 2] = [b"dear doctor", b"dear sir"];
+        let ids = bodies.map(ChunkId::from_body);
+        for body in bodies {
+            server.write(HOME, "letter", &[body]);
+        }
 
-    let to = (ROOT, name);
-    let committed = server.commit(HOME, vec![Op::Revive { node, to }]);
-    let chunks = server.projects.chunks(HOME);
-    chunks.doubt_possession(&committed.purged_contents);
-    assert_eq!(missing_for_clients(&server, HOME, &revived), []);
+        purge(&server, HOME, "letter", |id, unlink| {
+            let name = Name::new("letter").expect("the name is valid");
+            let node = Box::new(NewNode {
+                id,
+                kind: NodeKind::File,
+                mode: 0o644,
+                uid: 1,
+                gid: 1,
+                content: NodeContent::File(ManifestRoot::default()),
+                mtime: None,
+                draft: false,
+            });
+            let parent = ROOT;
+            let create = Op::Create { parent, name, node };
+            vec![unlink, Op::Expire { node: id }, create]
+        });
+        if restarts {
+            server = Server::new(server.store.clone());
+        }
+        assert_eq!(missing_for_clients(&server, HOME, &ids), ids);
+    }
 }
 
 /// Returns the operations that leave `file` with two names in a new `folder`, and purge the folder.
