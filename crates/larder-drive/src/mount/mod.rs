@@ -269,6 +269,10 @@ impl Drive {
                     file.stale.store(true, Ordering::Release);
                 }
             }
+            let is_from_mount = event.mount != 0;
+            if !is_from_mount {
+                separate_file::follow_copies(&commit_table, event.changes);
+            }
         };
         let attrs_table = table.clone();
         let expect_attrs = move |id, attrs: &Attrs| {

@@ -7,6 +7,7 @@
 //! Committing to the original would make its path show the old content until the server responded,
 //! and every fsync would leave another conflict copy.
 
+use super::table::OpenFileTable;
 use super::working_file::WorkingFile;
 use crate::conflict::{Conflict, ConflictKind, copy_name};
 use crate::{acl, git};
@@ -16,7 +17,8 @@ use larder_core::{
     existing,
 };
 use larder_store::catalog::{NewNode, RawTable, records};
-use larder_store::{Committed, Durability, Expect, Op};
+use larder_store::{CatalogChange, Committed, Durability, Expect, Op};
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of numbered names to try.
@@ -43,7 +45,43 @@ pub(super) struct SeparateFile {
     committed: Committed,
 }
 
+/// Lets open files continue in the conflict copies that have taken their names in `changes`.
+///
+/// For example, a program has a file open that this device has restored, while someone else has
+/// restored it into a public folder. The node moves there, but the program's writes must not.
+pub(super) fn follow_copies(table: &OpenFileTable, changes: &[CatalogChange]) {
+    let mut vacated = HashMap::new();
+    for change in changes {
+        match change {
+            CatalogChange::Unlinked { parent, name, node } => {
+                if let Some(file) = table.find(*node) {
+                    vacated.insert((parent, name), file);
+                }
+            }
+            CatalogChange::Linked { parent, name, node } => {
+                if let Some(file) = vacated.remove(&(parent, name))
+                    && file.has_unsent_copy(*node).unwrap_or(false)
+                {
+                    *file.separate_file.lock() = Some(*node);
+                    file.replaced.store(true, Ordering::Release);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
 impl WorkingFile {
+    /// Returns true if `copy` is a conflict copy of this file that the server does not have yet.
+    fn has_unsent_copy(&self, copy: NodeId) -> Result<bool> {
+        let drive = &self.shared.drive;
+        let key = copy.0.to_be_bytes();
+        let Some(record) = drive.catalog().record(RawTable::Conflicts, &key)? else {
+            return Ok(false);
+        };
+        Ok(Conflict::decode(&record)?.theirs() == Some(self.id) && drive.is_unsent(copy)?)
+    }
+
     /// Returns the node that changes are committed to, or `None` if the next commit has to create a
     /// separate file.
     pub(super) fn commit_target(&self) -> Option<NodeId> {

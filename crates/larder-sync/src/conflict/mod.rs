@@ -7,6 +7,7 @@
 //!   picks a name for it, and `equivalent` finds an equivalent node on the server. `server_state`
 //!   holds the state that the server returned with the rejection.
 //! - `moved_folder` keeps the contents of a folder that one side moved and the other side deleted.
+//! - `restored_elsewhere` makes a copy of a node that both sides have restored to different places.
 //! - `accepted` finds the conflicts that cause no rejection.
 //! - `recover` moves nodes that have no valid location into a recovery folder, and
 //!   `restored_server` finds the files that belong there because the server has lost them.
@@ -23,6 +24,7 @@ mod recover;
 mod relocate;
 mod rename;
 mod resolve;
+mod restored_elsewhere;
 mod restored_server;
 mod server_state;
 mod settle;

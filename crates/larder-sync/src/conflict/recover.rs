@@ -177,6 +177,7 @@ impl Mirror {
             moved: None,
             redirected,
             merged,
+            takeover: None,
             lost_files: Vec::new(),
             appended: Vec::new(),
             records,

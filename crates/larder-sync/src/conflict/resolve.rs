@@ -7,6 +7,7 @@
 //! - If both sides used the same name, the local node is renamed.
 //! - A node deleted on the server is restored, along with the path to it, if it got new content or
 //!   a new name locally. A folder that one side moved and the other deleted keeps its contents.
+//! - A node that was restored locally, but is elsewhere on the server, becomes a copy.
 //! - Otherwise, if the local change was only a deletion, a move or an attribute change, the
 //!   server's state wins.
 //! - Everything else goes to a top-level recovery folder ([`Mirror::recover`]), so that no entry is
@@ -118,8 +119,12 @@ impl Mirror {
             return Ok(None);
         }
 
-        let mut steps = entry.steps.clone();
         let remote = ServerState::from_changes(changes);
+        if let Some(rewrite) = self.copy_restored_elsewhere(entry, &remote, options.at)? {
+            return Ok(Some(rewrite));
+        }
+
+        let mut steps = entry.steps.clone();
         if let Some(failed) = failed {
             self.create_or_undelete(entry.number, &mut steps, failed)?;
         }
@@ -188,6 +193,7 @@ impl Mirror {
             moved,
             redirected,
             merged,
+            takeover: None,
             lost_files: Vec::new(),
             appended,
             records,

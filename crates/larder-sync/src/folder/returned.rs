@@ -96,6 +96,7 @@ impl Round<'_> {
             items.iter().map(|item| (item.token.id, item)).collect();
 
         let mut undeleted = HashMap::new();
+        let mut expectations: HashMap<NodeId, Vec<OutboxStep>> = HashMap::new();
         let mut entries = Vec::new();
         for (path, row) in self.rows.iter().filter(|(_, row)| is_new(row)) {
             let Some(item) = by_id.remove(&row.change_token.id) else {
@@ -105,7 +106,17 @@ impl Round<'_> {
                 && let Some(folder) = self.remote_folder(parent(path), &undeleted)
             {
                 let (node, to) = (NodeId(item.node), (folder, node_name(path)?));
-                entries.push(self.writer.entry(vec![OutboxStep::Undelete { node, to }]));
+                // If someone has restored a folder above it elsewhere, the item must not go there.
+                let mut steps = expectations.get(&folder).cloned().unwrap_or_default();
+                let mut for_contents = steps.clone();
+                for_contents.push(OutboxStep::Expect {
+                    at: to.clone(),
+                    file: Some((node, None)),
+                });
+                expectations.insert(node, for_contents);
+
+                steps.push(OutboxStep::Undelete { node, to });
+                entries.push(self.writer.entry(steps));
                 undeleted.insert(path.clone(), node);
                 known.insert((item.token.id, node));
             }

@@ -164,7 +164,7 @@ pub(crate) fn received_record(node: NodeId, value: &[u8], own: Option<&[u8]>) ->
     Some(shared.encode())
 }
 
-/// Removes a node that is being purged from the index.
+/// Removes a node from the index, for example because it is being purged.
 pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
     let key = keys::node_record(node);
     if txn.record(RawTable::Conflicts, &key)?.is_some() {

@@ -65,6 +65,18 @@ pub(super) fn mark_draft(txn: &mut Txn<'_>, (parent, name): &Location) -> Result
     add_step(txn, keys::dirty_name(*parent, name), 0)
 }
 
+/// Moves a node out of a folder that may have been deleted locally. The node keeps its version and
+/// ctime, because the server did not change it. If the folder is restored on the server, the
+/// server's state of the node must not count as older.
+pub(super) fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
+    if txn.lookup(from.0, &from.1)?.draft {
+        // A draft has no outbox entry, so its name's dirty flag has to be moved explicitly.
+        unmark_name(txn, &from)?;
+        mark_draft(txn, &to)?;
+    }
+    txn.move_untracked(from, to)
+}
+
 fn add_step(txn: &mut Txn<'_>, key: Vec<u8>, last_entry: u64) -> Result<()> {
     let mut flag = read_flag(txn, &key)?.unwrap_or_default();
     flag.count += 1;

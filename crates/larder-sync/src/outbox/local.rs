@@ -268,7 +268,7 @@ fn content_to_check(txn: &Txn<'_>, node: &Node) -> Result<Option<ManifestRoot>> 
 
 /// Returns a node with as many of its extended attributes as fit into one step, along with the
 /// remaining attributes.
-fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
+pub(super) fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
     let mut xattrs = Vec::new();
     let mut rest = Vec::new();
     let mut bytes = 0;

@@ -13,6 +13,7 @@
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
 //!   each folder is known. `outdated` lists the updates that could not be applied.
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
+//!   `takeover` gives the later changes of a restored node to its copy.
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
 //! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders, and
 //!   `backups` ties a save to the content that it moves aside.
@@ -40,6 +41,7 @@ mod queued_removals;
 mod rewrite;
 mod server_state;
 mod short_lived;
+mod takeover;
 mod times;
 mod versions;
 
@@ -59,6 +61,7 @@ pub use rewrite::{Redirect, Rewrite};
 pub use server_state::apply_remote;
 pub(crate) use server_state::apply_response;
 pub(crate) use server_state::is_backup_of;
+pub use takeover::Takeover;
 pub(crate) use times::record_server_ctime;
 
 use databases::TrackedDatabase;
@@ -233,6 +236,12 @@ impl MirrorStore {
     pub(crate) fn is_version(&self, number: u64) -> Result<bool> {
         let trailer = versions::parse_trailer(self.catalog.value(&keys::entry(number))?);
         Ok(matches!(trailer.fate, versions::Fate::Kept { .. }))
+    }
+
+    /// Returns true if entry `number` may be dropped instead of causing a conflict.
+    pub(crate) fn is_expendable(&self, number: u64) -> Result<bool> {
+        let trailer = versions::parse_trailer(self.catalog.value(&keys::entry(number))?);
+        Ok(matches!(trailer.fate, versions::Fate::Expendable))
     }
 
     /// Returns when the first entry of the outbox was queued, or `None` if the outbox is empty.

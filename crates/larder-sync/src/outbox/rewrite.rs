@@ -3,6 +3,7 @@
 
 use super::outdated::Item;
 use super::queue::QueueState;
+use super::takeover::{self, Successor, Takeover};
 use super::{
     conflicts, databases, dirty, file_removal, keys, known_entries, queue, server_state, times,
     versions,
@@ -34,6 +35,8 @@ pub struct Rewrite {
     /// Folders whose contents move to another folder, which either exists on the server or is
     /// created by this entry.
     pub merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
+    /// Copies that this entry creates in place of the nodes that it restores.
+    pub takeover: Option<Takeover>,
     /// New files that the server will never get, because their content is lost. Their later moves
     /// are dropped, because each move would try to create the file again.
     pub lost_files: Vec<NodeId>,
@@ -70,22 +73,29 @@ impl Rewrite {
     pub(crate) fn apply(self, txn: &mut Txn<'_>) -> Result<()> {
         let Self {
             number,
-            steps,
+            mut steps,
             moved,
             redirected,
             merged,
+            takeover,
             lost_files,
             appended,
             records,
         } = self;
 
         for step in appended {
-            queue::append(txn, vec![step])?;
+            append_follow_up(txn, step)?;
+        }
+        for (original, copy) in takeover.iter().flat_map(|takeover| &takeover.copies) {
+            take_over_queued(txn, number, &mut steps, *original, *copy)?;
         }
 
         // Rewrite the steps before merging, because folders may be merged into a folder that
         // those steps create.
         rewrite(txn, number, steps)?;
+        if let Some(Takeover { original, .. }) = takeover {
+            takeover::show_original(txn, original)?;
+        }
         for (from, to) in merged {
             merge_queued(txn, number, from, *to)?;
         }
@@ -134,13 +144,29 @@ impl FollowUp {
             server_state::apply_remote(txn, change)?;
         }
         for step in self.steps {
-            queue::append(txn, vec![step])?;
+            append_follow_up(txn, step)?;
         }
         for record in self.records {
             conflicts::apply_record(txn, record, None)?;
         }
         Ok(())
     }
+}
+
+/// Appends a step of a conflict's resolution as an entry of its own.
+fn append_follow_up(txn: &mut Txn<'_>, step: OutboxStep) -> Result<()> {
+    let is_restore = is_undelete(&step);
+    let number = queue::queue_state(txn)?.next_number;
+    queue::append(txn, vec![step])?;
+
+    if is_restore && let Some(entry) = queue::get_entry(txn, number)? {
+        versions::mark_expendable(txn, &entry)?;
+    }
+    Ok(())
+}
+
+fn is_undelete(step: &OutboxStep) -> bool {
+    matches!(step, OutboxStep::Undelete { .. })
 }
 
 /// Records that the entries below `before` may have reached the server, apart from those in
@@ -230,6 +256,10 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
         ..entry
     };
     queue::replace(txn, &entry, &rewritten)?;
+    // The restore of a purged file has become a creation, whose content is needed.
+    if entry.steps.iter().any(is_undelete) && !steps.iter().any(is_undelete) {
+        versions::unmark_expendable(txn, &rewritten)?;
+    }
 
     for step in steps {
         // The feed does not report the names that were removed while the folder was deleted, if
@@ -560,7 +590,7 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
         // If `to` already contains this name, the existing node keeps it. The server's changes will
         // correct the rest.
         if txn.entry(id, &name)?.is_none() {
-            move_entry(txn, (from, name.clone()), (id, name))?;
+            dirty::move_entry(txn, (from, name.clone()), (id, name))?;
         }
     }
 
@@ -570,16 +600,33 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
     dirty::mark_stale(txn, id)
 }
 
-/// Moves a node out of a folder that may have been deleted locally. The node keeps its version and
-/// ctime, because the server did not change it. If the folder is restored on the server, the
-/// server's state of the node must not count as older.
-fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
-    if txn.lookup(from.0, &from.1)?.draft {
-        // A draft has no outbox entry, so its name's dirty flag has to be moved explicitly.
-        dirty::unmark_name(txn, &from)?;
-        dirty::mark_draft(txn, &to)?;
+/// Replaces the step that undeletes `original` with the creation of `copy`, and redirects all later
+/// steps to that copy. `steps` are about to become the steps of entry `number`.
+fn take_over_queued(
+    txn: &mut Txn<'_>,
+    number: u64,
+    steps: &mut [OutboxStep],
+    original: NodeId,
+    copy: NodeId,
+) -> Result<()> {
+    let (index, mut successor) = Successor::find(steps, original, copy)?;
+    for step in &mut steps[index + 1..] {
+        successor.redirect(step);
     }
-    txn.move_untracked(from, to)
+
+    let mut later = LaterEntries::touching(original, number, txn)?;
+    while let Some(entry) = later.next(txn)? {
+        let mut redirected = entry.steps.clone();
+        for step in &mut redirected {
+            successor.redirect(step);
+        }
+        if redirected != entry.steps {
+            rewrite(txn, entry.number, redirected)?;
+        }
+    }
+
+    steps[index] = successor.finish(txn)?;
+    Ok(())
 }
 
 /// Redirects a file's later content changes to another file, which entry `number` creates from it.

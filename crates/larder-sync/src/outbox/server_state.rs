@@ -476,7 +476,7 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
 
 /// Removes a name. A node without another name moves to the history, where open files still find
 /// it.
-fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Result<()> {
+pub(super) fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Result<()> {
     let Some(mut node) = txn.find_node(id)? else {
         txn.remove_entry(parent, name, id);
         return Ok(());

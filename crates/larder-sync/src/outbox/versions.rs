@@ -46,7 +46,8 @@ pub(super) enum Fate {
     /// The content is sent, and counts toward the total size of unsent versions.
     Kept { cost_bytes: u64 },
     /// The content is dropped, because it cannot be sent and would block its replacement, or
-    /// because the user has deleted the file during its upload.
+    /// because the user has deleted the file during its upload. Likewise, an `Undelete` that no user
+    /// has asked for is dropped if the server has the node elsewhere.
     Expendable,
 }
 
@@ -110,6 +111,16 @@ pub(super) fn mark_expendable(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<
     if !matches!(trailer.fate, Fate::Expendable) {
         refund(txn, entry.number)?;
         trailer.fate = Fate::Expendable;
+        save_with_trailer(txn, entry, trailer);
+    }
+    Ok(())
+}
+
+/// Takes back [`mark_expendable`].
+pub(super) fn unmark_expendable(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<()> {
+    let mut trailer = trailer(txn, entry.number)?;
+    if matches!(trailer.fate, Fate::Expendable) {
+        trailer.fate = Fate::Undecided;
         save_with_trailer(txn, entry, trailer);
     }
     Ok(())

@@ -23,6 +23,7 @@ mod permission;
 mod reappearing;
 mod reconcile;
 mod restored;
+mod restored_elsewhere;
 mod times;
 mod two_devices;
 mod versions;

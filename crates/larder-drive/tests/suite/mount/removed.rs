@@ -394,6 +394,27 @@ fn a_file_restored_by_another_frontend_gets_later_writes() {
 }
 
 #[test]
+fn an_open_file_stays_in_its_place_if_someone_restores_it_elsewhere() -> Result<()> {
+    let device = Device::new();
+    let (node, handle) = device.create("x", b"before");
+    device.settle(&[]);
+    device.server.remove(ROOT, "x");
+    device.pull();
+    device.write(handle, b"mine");
+    device.mount.fsync(handle)?;
+    let to = (ROOT, name("public"));
+    device.server.run(Op::Undelete { node, to })?;
+
+    device.write(handle, b"secret");
+    device.settle(&[]);
+    device.settle(&[handle]);
+    assert_eq!(device.uploaded("public"), b"before");
+    assert_eq!(device.uploaded("x"), b"secret");
+    assert_eq!(device.names_with_conflicts(1), ["public", "x"]);
+    Ok(())
+}
+
+#[test]
 fn a_reader_of_a_removed_file_sees_later_writes() {
     let device = Device::new();
     let (id, handle) = device.create("x", b"before");

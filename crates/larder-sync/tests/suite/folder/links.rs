@@ -3,8 +3,8 @@
 use super::{Device, devices, name, node, remote_root};
 use larder_core::{Error, NodeId, SECOND_NS};
 use larder_drive::{Clock, is_in_tree, removal_time};
-use larder_store::Catalog;
 use larder_store::kv_catalog::documents;
+use larder_store::{Catalog, Op};
 use larder_sync::folder::{UnsentAt, find_unsent};
 use larder_testkit::{Request, Server};
 use std::fs;
@@ -257,6 +257,26 @@ fn links_come_back_with_a_folder_that_returns_unchanged_from_the_trash() {
         assert_eq!(other.read("all/Trip/beach"), "all/Trip/beach");
         assert!(one.conflicts().is_empty());
     }
+}
+
+#[test]
+fn folder_that_someone_has_restored_elsewhere_returns_from_the_trash_as_a_new_one() {
+    let trash = tempfile::tempdir().expect("the temporary folder is created");
+    let (server, [one, _]) = devices(["Trip/plan", "other"]);
+    let node = id_at(&server, "Trip");
+    share(&server, "Trip/plan");
+    let trashed = trash.path().join("Trip");
+    fs::rename(one.path("Trip"), &trashed).expect("the folder is trashed");
+    one.sync();
+
+    let to = (NodeId::ROOT, name("public"));
+    let restored = server.run(Op::ReviveEmpty { node, to });
+    restored.expect("the folder is restored");
+    fs::rename(&trashed, one.path("Trip")).expect("the folder is restored");
+    one.sync();
+
+    assert_eq!(names_in(&server, node), [""; 0]);
+    assert_eq!(names_in(&server, id_at(&server, "Trip")), ["plan"]);
 }
 
 #[test]

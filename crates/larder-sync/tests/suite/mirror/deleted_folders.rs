@@ -6,7 +6,7 @@ use super::{ROOT, follow, name, tree};
 use larder_core::{NodeId, NodeKind};
 use larder_device_proto::NewPlace;
 use larder_drive::conflict::ConflictKind;
-use larder_store::catalog::{Replace, Unlink, moves};
+use larder_store::catalog::{CatalogHistory, CatalogOverview, Replace, Unlink, moves};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ struct World {
 }
 
 /// The ways in which the server can lose `Old`.
-const DELETIONS: [fn(&World); 3] = [
+const DELETIONS: [fn(&World); 4] = [
     |world| world.server.remove(ROOT, "Old"),
     |world| {
         for op in world.rm_r() {
@@ -32,6 +32,7 @@ const DELETIONS: [fn(&World); 3] = [
         world.server.remove(ROOT, "Old");
         world.server.purge(100);
     },
+    |world| world.delete_permanently(ROOT, "Old"),
 ];
 
 impl World {
@@ -67,6 +68,15 @@ impl World {
             name: name(text),
             mode,
         })
+    }
+
+    /// Deletes an item permanently on the server, which keeps its node until the next purge.
+    fn delete_permanently(&self, folder: NodeId, text: &str) {
+        let node = self.server.catalog.lookup(folder, &name(text));
+        let node = node.expect("the item exists").id;
+        self.server.remove(folder, text);
+        let expired = self.server.run(Op::Expire { node });
+        expired.expect("the item leaves the history");
     }
 
     fn edit(&self, folder: NodeId, text: &str) {
@@ -143,6 +153,48 @@ fn late_edit_brings_back_only_its_file() {
         |world| world.edit(world.taxes, "1"),
         &["/Old", "/Old/Taxes", "/Old/Taxes/1"],
     );
+}
+
+#[test]
+fn late_edit_of_a_permanently_deleted_file_brings_back_none_of_its_past() -> larder_core::Result<()>
+{
+    for deletes_folder in [false, true] {
+        let world = World::new();
+        let catalog = &world.server.catalog;
+        let photo = world.device.lookup(world.old, "photo");
+        world.edit(world.old, "photo");
+
+        let other = Device::new(&world.server);
+        tree(&other.mirror);
+        for secret in [7, 8] {
+            other.write(photo, secret)?;
+            other.settle();
+        }
+        world.server.remove(world.old, "junk");
+        world.server.remove(world.old, "Taxes");
+        if deletes_folder {
+            world.delete_permanently(ROOT, "Old");
+        } else {
+            world.delete_permanently(world.old, "photo");
+        }
+
+        world.expect(&["/Old", "/Old/photo"], None);
+        let deleted_count = catalog.all_deleted(None, 9)?.len();
+        assert_eq!(deleted_count, if deletes_folder { 0 } else { 2 });
+        assert_eq!(catalog.versions(photo)?.len(), 0);
+
+        // The purge removes the rest of the old nodes, and none of the new ones.
+        world.server.purge(100);
+        assert_eq!(catalog.recount()?, None);
+        assert_eq!(catalog.counts()?.nodes, 3);
+        assert_eq!(
+            catalog.node(photo)?.manifest_root(),
+            Some(&manifest_root(1))
+        );
+        other.settle();
+        assert_eq!(tree(&other.mirror), tree(catalog));
+    }
+    Ok(())
 }
 
 #[test]
