@@ -44,6 +44,7 @@ if (!isGuest())
   void loadSession()
     .catch((error: unknown) => i18nReady.then(() => showError(error)))
     .then(async () => {
+      void import("./session/lost-access").then(({ watchAccess }) => watchAccess());
       if (!import.meta.env.PROD) return;
       const { registerServiceWorker, watchForUpgrades } = await import("./install/install");
       registerServiceWorker();

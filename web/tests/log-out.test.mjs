@@ -5,19 +5,23 @@ import { expectAccessible } from "./assertions.mjs";
 import { logIn, openPage, routeFirst } from "./browser.mjs";
 import { test } from "./fixtures.mjs";
 import { button, link } from "./locators.mjs";
+import { storedText } from "./storage.mjs";
 
 test.beforeEach(({ server }) => server.put("secret.txt", "the combination"));
 
 /** Expects the login page, with no trace of the file in the document or in the browser's storage. */
 async function expectCleared(page) {
   await expect(page.getByRole("heading", { level: 1, name: "Log in" })).toBeVisible();
-  const findTraces = () =>
-    page.evaluate(async () => {
-      const fields = [...document.querySelectorAll("textarea")].map((field) => field.value);
-      const everything = [document.title, document.body.innerHTML, fields, JSON.stringify(localStorage)];
-      const listings = await (await caches.open("seen")).keys();
-      return [...(everything.join().match(/secret|combination/g) ?? []), ...listings.map(({ url }) => url)];
-    });
+  const findTraces = async () =>
+    page.evaluate(
+      async (stored) => {
+        const fields = [...document.querySelectorAll("textarea")].map((field) => field.value);
+        const everything = [document.title, document.body.innerHTML, fields, stored];
+        const listings = await (await caches.open("seen")).keys();
+        return [...(everything.join().match(/secret|combination/g) ?? []), ...listings.map(({ url }) => url)];
+      },
+      await storedText(page),
+    );
   await expect(async () => expect(await findTraces()).toEqual([])).toPass();
 }
 

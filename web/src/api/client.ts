@@ -6,7 +6,7 @@
 import { basePath, isGuest } from "../router";
 import type { CommonOptions, Method, Params, Path, Query, Requester } from "./endpoints";
 import { checkConnection } from "./events";
-import { isCacheable, readCache, writeCache } from "./offline";
+import { isCacheable, readCache, setMissingListing, writeCache } from "./offline";
 import { Problem } from "./problem";
 import type { Schemas } from "./types";
 
@@ -137,7 +137,10 @@ async function getWithCache(url: string, request: Request): Promise<string> {
     writeCache(url, text);
     return text;
   } catch (error) {
-    const cached = (error as Problem).status === 0 && (await readCache(url));
+    const { status, code } = error as Problem;
+    // A 404 without a code comes from a proxy.
+    if (status === 404 && code !== "internal") setMissingListing({ url });
+    const cached = status === 0 && (await readCache(url));
     if (!cached) throw error;
     return cached;
   }

@@ -35,10 +35,11 @@ export function FilesPage() {
   const name = () => route().segments[1]!;
   const project = createMemo(() => findProject(name()));
   const path = () => route().segments.slice(2).join("/");
-  const { isGallery, toggle: toggleView, detectPhotos } = createFolderView(() => `${name()}/${path()}`);
+  const projectId = () => project()?.id ?? name();
+  const { isGallery, toggle: toggleView, detectPhotos } = createFolderView(() => `${projectId()}/${path()}`);
   const params = createMemo(
     (): FolderParams => ({
-      project: project()?.id ?? name(),
+      project: projectId(),
       path: path(),
       sort: isGallery() ? "taken_at" : ((route().query.get("sort") ?? "name") as SortKey),
       order: isGallery() || route().query.get("order") === "desc" ? "desc" : "asc",

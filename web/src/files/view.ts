@@ -15,7 +15,7 @@ const MIN_PICTURE_SHARE = 0.75;
 
 const readChoices = () => new Map<string, string>(JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]"));
 
-/** Tracks the view of the folder that `key` identifies. */
+/** Tracks the view of the folder that `key` identifies: a project ID or link token, a slash and a path. */
 export function createFolderView(key: Accessor<string>) {
   const [detected, setDetected] = createSignal<{ key: string; isGallery: boolean }>();
   const isGallery = createMemo(() => {

@@ -3,6 +3,7 @@
 
 import { createSignal } from "solid-js";
 import { api, type Problem } from "../api/client";
+import { forgetLink } from "../session/lost-access";
 import { token, type GuestLink } from "./layout";
 
 // An unchanged link must not make the preview load again, which may have caused the check.
@@ -22,6 +23,7 @@ export async function loadLink(): Promise<boolean> {
     const hasEnded = [401, 404].includes((error as Problem).status);
     if (link() && !problem() && !hasEnded) throw error;
     setProblem(error as Problem);
+    if (problem()?.status === 404) forgetLink(token());
   }
   return !problem();
 }

@@ -15,6 +15,7 @@ import { createRetry } from "../uploads/retry";
 import { uploadOnce } from "../uploads/tus";
 import { ActiveFiles, Interrupted, RejectedFiles, Summary } from "../uploads/uploads";
 import { CardPage, WidePage, describeLink, token, type GuestLink } from "./layout";
+import { problem } from "./link";
 import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().guests.uploads;
@@ -115,7 +116,10 @@ function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
     }),
     uploadBundle: async () => [],
     retry: createRetry(checkConnection),
-    store: createBatchStore(() => `link ${token()}`),
+    store: createBatchStore(
+      () => `link ${token()}`,
+      () => problem()?.status !== 404,
+    ),
     async upload(upload, signal, onProgress) {
       // Remember what this tab has sent, so that adding the same files after a reload creates no duplicates.
       const { project, path, file } = upload;

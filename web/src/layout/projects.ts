@@ -4,8 +4,10 @@ import { createSignal } from "solid-js";
 import { api } from "../api/client";
 import type { Project } from "../api/types";
 
-const [projects, setProjects] = createSignal<Project[]>([]);
-export { projects };
+const [loaded, setProjects] = createSignal<Project[]>();
+
+export const projects = () => loaded() ?? [];
+export const areProjectsLoaded = () => loaded() !== undefined;
 
 /** Loads the projects. Call this again after adding, renaming or removing one. */
 export async function loadProjects() {

@@ -1,6 +1,6 @@
 // Searches all projects by name, and stores recent searches in this browser.
 
-import { createResource, createSignal, type Accessor } from "solid-js";
+import { createResource, type Accessor } from "solid-js";
 import { api } from "../api/client";
 import type { PlacedEntry } from "../api/types";
 
@@ -36,18 +36,15 @@ export function createSearch(query: Accessor<SearchQuery>) {
   return createResource(() => (query().q.trim() ? query() : undefined), search);
 }
 
-const [history, setHistory] = createSignal<string[]>();
-
 /** Returns the recent searches, newest first. */
 export function recentSearches(): string[] {
-  return history() ?? JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]");
+  return JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]");
 }
 
 export function rememberSearch(q: string) {
   const others = recentSearches().filter((last) => last !== q);
   const next = [q, ...others].slice(0, MAX_RECENT_SEARCHES);
   localStorage.setItem(STORAGE_KEY, JSON.stringify(next));
-  setHistory(next);
 }
 
 /** Splits a name into parts, of which the second, the fourth and so on match a word of the query. */

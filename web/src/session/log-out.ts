@@ -43,7 +43,6 @@ export async function resetTab() {
 }
 
 function discardUnfinishedWork() {
-  // The keys of tus-js-client contain the paths of unfinished uploads.
   const uploadKeys = Object.keys(localStorage).filter((key) => key.startsWith("tus::"));
   for (const key of [...draftKeys(), ...uploadKeys]) localStorage.removeItem(key);
   indexedDB.deleteDatabase("uploads");

@@ -2,7 +2,8 @@
 
 import { refresh } from "../api/events";
 import { showError } from "../components/toasts";
-import { me } from "../session/session";
+import { findProject } from "../layout/projects";
+import { loginReason, me } from "../session/session";
 import { uploadBundle } from "./bundle";
 import { trackFolders } from "./folders";
 import { createBatchStore } from "./interrupted";
@@ -23,7 +24,10 @@ function start(overrides?: Partial<UploadQueueDeps>): UploadQueue {
     upload: uploadOnce,
     uploadBundle,
     retry: withRetry,
-    store: createBatchStore(() => me()?.user),
+    store: createBatchStore(
+      () => me()?.user,
+      (project) => loginReason() !== "expired" && Boolean(findProject(project)),
+    ),
     onUploaded: refresh,
     onError: showError,
     ...overrides,

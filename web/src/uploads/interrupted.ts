@@ -1,4 +1,5 @@
-// Saves unfinished batches in IndexedDB, so that they can be resumed after a reload.
+// Saves unfinished batches in IndexedDB, so that they can be resumed after a reload. They contain names and
+// file handles, so `session/lost-access.ts` removes them when the session ends or their project is gone.
 
 import type { Target } from "../files/apply-changes";
 import type { KnownFolders } from "./folders";
@@ -37,13 +38,18 @@ const TAB_TIMEOUT_MS = 10_000;
 /** Existing databases use this name, so changing it needs a migration. */
 const STORE_NAME = "left";
 
-export function createBatchStore(currentUser: () => string | undefined): BatchStore {
+/** A batch is saved only while `hasAccess` is true for its project. Otherwise it continues from memory. */
+export function createBatchStore(
+  currentUser: () => string | undefined,
+  hasAccess: (project: string) => boolean,
+): BatchStore {
   // `sessionStorage` survives a reload, so a reloaded tab recognizes its own batches.
   const tab: string = (sessionStorage.tab ??= Math.random().toString(36).slice(2));
   return {
-    save(batch) {
+    async save(batch) {
+      if (!hasAccess(batch.target.project)) return;
       const stored: StoredBatch = { ...batch, user: currentUser(), tab, seen: Date.now() };
-      return transact("readwrite", (store) => store.put(stored)).catch(() => {});
+      await transact("readwrite", (store) => store.put(stored)).catch(() => {});
     },
     remove: (id) => transact("readwrite", (store) => store.delete(id)).catch(() => {}),
     async listInterrupted() {
@@ -52,6 +58,17 @@ export function createBatchStore(currentUser: () => string | undefined): BatchSt
       return own.filter((batch) => batch.tab === tab || Date.now() - batch.seen > TAB_TIMEOUT_MS);
     },
   };
+}
+
+/** Removes the matching batches of all users and tabs. */
+export async function removeBatches(matches: (batch: StoredBatch) => boolean) {
+  await transact("readwrite", (store) => {
+    const request = store.getAll();
+    request.addEventListener("success", () => {
+      for (const batch of request.result.filter(matches)) store.delete(batch.id);
+    });
+    return request;
+  }).catch(() => {});
 }
 
 async function transact<Result>(

@@ -432,21 +432,25 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     progressTimer ??= setTimeout(() => {
       progressTimer = undefined;
       setProgress(summarize());
-      for (const { id, target, names, handles, folders, remaining } of batches) {
-        void store.save({
-          id,
-          target,
-          names: [...names].slice(0, MAX_SAVED_NAMES),
-          handles,
-          folders: folders.known,
-          count: remaining,
-        });
-      }
+      saveBatches();
       clearTimeout(lingerTimer);
       if (batches.size === 0) lingerTimer = setTimeout(resetTotals, LINGER_MS);
       // A stalled upload reports nothing, but its speed must expire, and other tabs must see that it is alive.
       if (inFlight.size > 0) scheduleProgress();
     }, PROGRESS_INTERVAL_MS);
+  }
+
+  function saveBatches() {
+    for (const { id, target, names, handles, folders, remaining } of batches) {
+      void store.save({
+        id,
+        target,
+        names: [...names].slice(0, MAX_SAVED_NAMES),
+        handles,
+        folders: folders.known,
+        count: remaining,
+      });
+    }
   }
 
   function resetTotals() {
@@ -476,6 +480,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
 
   return {
     add,
+    saveBatches,
     progress,
     isSending: () => inFlight.size > 0,
     isPaused,

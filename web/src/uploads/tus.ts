@@ -6,6 +6,7 @@ import { Problem, csrfHeaders } from "../api/client";
 import { isUnavailable } from "../api/problem";
 import { nameOf, parentOf } from "../files/paths";
 import { withRetry } from "./retry";
+import { uploadUrls } from "./upload-urls";
 
 /** Files of this size or larger are uploaded in parallel parts, and resume after an interruption. */
 const LARGE_FILE_BYTES = 16 * 1024 * 1024;
@@ -69,6 +70,7 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
       storeFingerprintForResuming: isResumable,
       removeFingerprintOnSuccess: true,
       fingerprint: async () => [project, path, file.size, file.lastModified].join("\n"),
+      urlStorage: uploadUrls,
       retryDelays: null,
       onBeforeRequest: (request) =>
         Object.entries(csrfHeaders()).forEach(([name, value]) => request.setHeader(name, value)),

@@ -1,6 +1,6 @@
 // The upload panel, which appears on every page and can be minimized to a ring in the top bar.
 
-import { For, Index, Show, createSignal } from "solid-js";
+import { For, Index, Show, createSignal, onMount } from "solid-js";
 import { Problem } from "../api/client";
 import { isOnline } from "../api/events";
 import { iconOf } from "../files/kinds";
@@ -8,6 +8,7 @@ import { nameOf } from "../files/paths";
 import { formatDuration, formatSize } from "../format";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
+import { findProject } from "../layout/projects";
 import { coreTexts } from "../i18n";
 import { ConflictDialog } from "./conflicts";
 import { uploadQueue } from "./instance";
@@ -23,7 +24,12 @@ const MAX_LISTED_REJECTED = 3;
 const texts = () => coreTexts().uploads.panel;
 
 export function Uploads() {
-  const { interrupted, progress, prompts, rejected } = uploadQueue();
+  const queue = uploadQueue();
+  const { progress, prompts, rejected } = queue;
+  const interrupted = () => queue.interrupted().filter(({ target }) => findProject(target.project));
+  // The end of a session removes the stored batches, and a paused batch would not be saved again after the login.
+  onMount(queue.saveBatches);
+
   const [isMinimized, setMinimized] = createSignal(false);
   /** The prompt whose dialog the user has closed. It can be reopened from the panel. */
   const [postponed, setPostponed] = createSignal<ConflictPrompt>();

@@ -1,1 +1,0 @@
-import{An as e,In as t,yr as n}from"./index--urvR8-l.js";function r(){return n(()=>location.replace(`${e}/index.php/f/${encodeURIComponent(t().segments[1]??`0`)}`)),null}export{r as default};
