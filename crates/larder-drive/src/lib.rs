@@ -82,7 +82,7 @@ pub use device_rules::{
     Subtree, removal_time, unmoved_rules, was_carried,
 };
 pub use drive::changes::Destination;
-pub use drive::commits::{Commits, ForwardingProbe, RestoreHook};
+pub use drive::commits::{Commits, ForwardingProbe, RestoreHook, ReturningFile};
 pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favorites::Favorites;

@@ -12,13 +12,12 @@ use crate::drives::Drives;
 use crate::records::{
     BY_KEY, InviteRecord, MemberRecord, RecordPage, Records, ShareLink, project_range,
 };
-use crate::shares::{CopyPlaces, ShareLinks, with_folders_above};
+use crate::shares::{CopyLinks, CopyPlaces, ShareLinks, with_folders_above};
 use larder_core::{DrivePath, Node, NodeId, ProjectNumber, Result, existing};
 use larder_drive::{HiddenFiles, desktop_trash, is_history_left, is_in_tree, left_histories};
 use larder_rest_proto::{Reach, ReachingShare, Share};
 use larder_store::catalog::RecordCursor;
 use larder_store::catalog::moves::LeftHistory;
-use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Commit, Durability};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -231,7 +230,7 @@ impl Readers {
     /// # Errors
     /// Same as [`Readers::of`].
     pub fn linked(&self, project: ProjectNumber, nodes: &[NodeId]) -> Result<HashSet<NodeId>> {
-        let mut links = self.links_reaching(project, nodes)?;
+        let mut links = self.links_in_project(project, &nodes.iter().copied().collect())?;
         links.retain(|found| found.reach == Reach::Item && found.link.kind.allows_read());
         Ok(links.iter().filter_map(|found| found.target).collect())
     }
@@ -257,21 +256,13 @@ impl Readers {
             }
         }
 
-        let mut unread_copies = Some(self.shares.clone());
+        let shares = self.shares.clone();
+        let mut copy_links = CopyLinks::default();
         let mut is_shown_by_place = HashMap::new();
         Ok(move |node: &Node| {
-            // The original of a shared copy is tracked, so most listings need no copies.
-            if node.is_file()
-                && let Some(shares) = &unread_copies
-                && documents::tracked_id(drive.catalog(), node.id)?.is_some()
+            if linked.contains(&node.id)
+                || (node.is_file() && shares.shows_copy_of((project, node), &mut copy_links)?)
             {
-                for (_, originals) in shares.copies_of(project)? {
-                    linked.extend(originals);
-                }
-                unread_copies = None;
-            }
-
-            if linked.contains(&node.id) {
                 return Ok(true);
             }
             if showing.is_empty() {

@@ -27,9 +27,25 @@ use std::sync::{Arc, OnceLock};
 /// Returns true if the user with this name finds moved files at their forwarding address.
 pub type ForwardingProbe = Box<dyn Fn(&str, &Forwarding) -> Result<bool> + Send + Sync>;
 
-/// Prepares for a restore that is about to copy a file's past state, to the given node and folder.
-pub type RestoreHook =
-    Box<dyn Fn(Arc<dyn Catalog>, &Node, NodeId, NodeId) -> Result<()> + Send + Sync>;
+/// Returns the operations to commit with a file whose past state a restore is about to bring back.
+/// The callback describes the returning file. Calling it tracks that file through saves from now on.
+pub type RestoreHook = Box<
+    dyn Fn(Arc<dyn Catalog>, &Node, &mut dyn FnMut() -> Result<ReturningFile>) -> Result<Vec<Op>>
+        + Send
+        + Sync,
+>;
+
+/// A file that a restore is about to bring back to its path, from the history or as a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct ReturningFile {
+    /// The document ID that the file will have.
+    pub document: NodeId,
+    /// The folder that the file will be in.
+    pub folder: NodeId,
+    /// The folder that the file was in, unless the history cannot tell. It differs from `folder` if
+    /// another folder has taken over the path.
+    pub former_folder: Option<NodeId>,
+}
 
 /// Checks, applies and announces the commits of a drive.
 #[derive(Clone)]
@@ -173,21 +189,20 @@ impl Commits {
         *self.forwarding_probe.write() = Some(probe);
     }
 
-    /// Sets what happens before a restore in place brings a file back as a copy.
+    /// Sets what happens before a restore in place brings a file back.
     pub fn set_restore_hook(&self, hook: RestoreHook) {
         *self.restore_hook.write() = Some(hook);
     }
 
     /// Calls the [`RestoreHook`], if there is one.
-    pub(crate) fn before_restored_copy(
+    pub(crate) fn call_restore_hook(
         &self,
         state: &Node,
-        copy: NodeId,
-        folder: NodeId,
-    ) -> Result<()> {
+        describe: &mut dyn FnMut() -> Result<ReturningFile>,
+    ) -> Result<Vec<Op>> {
         match &*self.restore_hook.read() {
-            Some(hook) => hook(self.catalog.clone(), state, copy, folder),
-            None => Ok(()),
+            Some(hook) => hook(self.catalog.clone(), state, describe),
+            None => Ok(Vec::new()),
         }
     }
 

@@ -126,6 +126,12 @@ impl History<'_> {
             to,
         };
         let target = self.target(path, to)?;
+        if !self.commits.is_device()
+            && let Some(former) = self.former_parent(&request)?
+        {
+            tree.former_folders.insert(target.0, former);
+        }
+
         let id = match self.tree.lookup(target.0, &target.1) {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
             Err(_) => {
@@ -135,6 +141,20 @@ impl History<'_> {
         };
         let outcome = tree.finish(op_id)?;
         self.result(id, to.unwrap_or(path).clone(), outcome)
+    }
+
+    /// Returns the folder that had the parent path of the requested state, unless that is the root.
+    fn former_parent(&self, request: &RestoreRequest<'_>) -> Result<Option<NodeId>> {
+        let time = match (request.point, request.state.until) {
+            (RestorePoint::At(time), _) => time,
+            (_, Some(until)) => Timestamp(until.0 - 1),
+            (_, None) => END_OF_HISTORY,
+        };
+        let Some((parent, _)) = request.path.split() else {
+            return Ok(None);
+        };
+        let folder = existing(self.resolve_at(&parent, time))?.flatten();
+        Ok(folder.map(|folder| folder.node.id))
     }
 
     fn result(&self, id: NodeId, path: DrivePath, outcome: Outcome) -> Result<Restored> {

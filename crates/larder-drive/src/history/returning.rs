@@ -2,7 +2,7 @@
 //! which share links and stars.
 
 use super::saves::MAX_SAVES;
-use crate::History;
+use crate::{History, is_in_tree};
 use larder_core::{Location, Node, NodeId, Result, existing, stop};
 use larder_store::Op;
 use larder_store::catalog::{FormerName, is_backup_name};
@@ -38,6 +38,40 @@ impl History<'_> {
             return Ok(Some(documents::offer_op(file, file, state, at)));
         }
         Ok(None)
+    }
+
+    /// Returns the document that `file` will hold once it has the name `at` with the content of
+    /// `state`, and the operations to commit with it if that is a new document.
+    pub(super) fn track_returning(
+        &self,
+        state: &Node,
+        file: NodeId,
+        (parent, name): &Location,
+    ) -> Result<(NodeId, Vec<Op>)> {
+        let catalog = self.catalog();
+        if let Some(id) = documents::tracked_id(catalog, file)? {
+            return Ok((id, Vec::new()));
+        }
+
+        // The file takes the offered document, unless another file stays in the tree with it.
+        if let Some(id) = self.document_of(state, &(*parent, name.clone()))? {
+            let holder = documents::current_node(catalog, id)?;
+            let is_replaced = |(folder, held): &Location| {
+                folder == parent && (held == name || is_backup_name(held, name))
+            };
+            if !is_in_tree(catalog, holder)? || catalog.names(holder)?.iter().any(is_replaced) {
+                return Ok((id, Vec::new()));
+            }
+        }
+
+        let id = catalog.new_id()?;
+        let returned = Node {
+            id: file,
+            parent: *parent,
+            name: Some(name.clone()),
+            ..state.clone()
+        };
+        Ok((id, documents::redirect_ops(id, &returned)))
     }
 
     /// Returns true if the file `present`, which has the name `at`, has the links and stars that

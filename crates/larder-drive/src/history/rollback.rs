@@ -114,6 +114,11 @@ impl Rollback<'_, '_> {
             let path = folder.path.clone();
             return self.restore.outcome.problems.add(path, error);
         }
+        if folder.target != folder.past {
+            self.restore
+                .former_folders
+                .insert(folder.target, folder.past);
+        }
 
         // An undeleted folder comes back with the entries that it had when it was deleted. Remove
         // those that did not exist at `self.time`.

@@ -3,7 +3,7 @@
 
 use super::batches::{RestoreBatches, set_content_op, unfinished_restore};
 use super::problems::Problems;
-use crate::{Actor, History, database};
+use crate::{Actor, History, ReturningFile, database};
 use larder_core::{
     ChunkId, Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing,
 };
@@ -132,6 +132,8 @@ pub(super) struct TreeRestore<'a> {
     pub(super) outcome: Outcome,
     /// False if the files go to another path, where no document is offered to them.
     pub(super) is_in_place: bool,
+    /// The folder of the past whose entries each folder receives, if that may be another node.
+    pub(super) former_folders: HashMap<NodeId, NodeId>,
 }
 
 impl<'a> TreeRestore<'a> {
@@ -143,6 +145,7 @@ impl<'a> TreeRestore<'a> {
             links: Vec::new(),
             outcome: Outcome::default(),
             is_in_place: true,
+            former_folders: HashMap::new(),
         }
     }
 
@@ -336,13 +339,14 @@ impl<'a> TreeRestore<'a> {
     pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
         let current = self.history.catalog().node(state.id)?;
         self.offer_document(state, state.id, &to)?;
+        let mut ops = self.hook_ops(state, state.id, &to)?;
 
         let node = state.id;
-        let mut ops = if current.nlink == 0 {
-            vec![Op::Undelete { node, to }]
+        if current.nlink == 0 {
+            ops.push(Op::Undelete { node, to });
         } else {
-            vec![Op::Revive { node, to }]
-        };
+            ops.push(Op::Revive { node, to });
+        }
         ops.extend(set_content_op(&current, state));
         self.batches.push_together(ops)
     }
@@ -365,12 +369,10 @@ impl<'a> TreeRestore<'a> {
             (state.uid, state.gid)
         };
 
-        if self.is_in_place && state.is_file() {
-            self.history
-                .commits
-                .before_restored_copy(state, id, parent)?;
-        }
-        self.offer_document(state, id, &(parent, name.clone()))?;
+        let at = (parent, name.clone());
+        self.offer_document(state, id, &at)?;
+        let mut ops = self.hook_ops(state, id, &at)?;
+
         let node = NewNode {
             id,
             kind: state.kind,
@@ -381,11 +383,12 @@ impl<'a> TreeRestore<'a> {
             mtime: Some(state.mtime),
             draft: false,
         };
-        self.batches.push(Op::Create {
+        ops.push(Op::Create {
             parent,
             name,
             node: Box::new(node),
-        })?;
+        });
+        self.batches.push_together(ops)?;
 
         for name in catalog.xattrs(state.id)? {
             // The attribute may have been removed since it was listed.
@@ -409,6 +412,35 @@ impl<'a> TreeRestore<'a> {
             self.batches.push(op)?;
         }
         Ok(())
+    }
+
+    /// Returns the operations that the [`RestoreHook`](crate::RestoreHook) adds for `file`, which is
+    /// about to get the name `at` with the content of `state`.
+    fn hook_ops(&self, state: &Node, file: NodeId, at: &Location) -> Result<Vec<Op>> {
+        if !self.is_in_place || !state.is_file() {
+            return Ok(Vec::new());
+        }
+
+        let mut tracking_ops = Vec::new();
+        let mut ops = self.history.commits.call_restore_hook(state, &mut || {
+            let (document, ops) = self.history.track_returning(state, file, at)?;
+            tracking_ops = ops;
+            Ok(ReturningFile {
+                document,
+                folder: at.0,
+                former_folder: self.former_folder(state, at)?,
+            })
+        })?;
+        ops.extend(tracking_ops);
+        Ok(ops)
+    }
+
+    /// Returns the folder in which `state` had the path that it is about to get back.
+    fn former_folder(&self, state: &Node, (parent, name): &Location) -> Result<Option<NodeId>> {
+        let folder = *self.former_folders.get(parent).unwrap_or(parent);
+        let periods = self.history.nodes_named(folder, name, state.ctime)?;
+        let had_name = periods.iter().any(|period| period.node == state.id);
+        Ok(had_name.then_some(folder))
     }
 
     /// Restores removed hard links. Runs last, once it is known which of their files exist.

@@ -3,6 +3,7 @@
 
 mod hosted;
 mod quota;
+mod restores;
 
 use crate::ServicesDeps;
 use crate::cache::Cache;
@@ -76,7 +77,7 @@ impl Drives {
             file_observer: OnceLock::new(),
             old_trash_arrivals: Notify::new(),
         });
-        drives.attach_restore_hooks(&deps.home);
+        drives.attach_restore_hooks(ProjectNumber::HOME, &deps.home);
         drives
     }
 
@@ -129,7 +130,7 @@ impl Drives {
 
         self.apply_settings(&drive, &project);
         self.attach_observers(number, &drive);
-        self.attach_restore_hooks(&drive);
+        self.attach_restore_hooks(number, &drive);
         if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
@@ -178,7 +179,7 @@ impl Drives {
         }
     }
 
-    fn attach_restore_hooks(&self, drive: &Drive) {
+    fn attach_restore_hooks(&self, number: ProjectNumber, drive: &Drive) {
         let drives = self.this.clone();
         let probe = move |user: &str, forwarding: &Forwarding| match drives.upgrade() {
             Some(drives) => drives.can_follow(user, *forwarding),
@@ -187,15 +188,19 @@ impl Drives {
         drive.commits().set_forwarding_probe(Box::new(probe));
 
         let drives = self.this.clone();
-        drive.commits().set_restore_hook(Box::new(
-            move |catalog, state, copy, folder| match drives.upgrade() {
-                Some(drives) => drives
-                    .records
-                    .with_catalog(catalog)
-                    .hide_restored_copy(state.id, copy, folder),
-                None => Ok(()),
-            },
-        ));
+        drive
+            .commits()
+            .set_restore_hook(Box::new(move |catalog, state, describe| {
+                match drives.upgrade() {
+                    Some(drives) => restores::inherit_records(
+                        &drives.records,
+                        (number, catalog),
+                        state,
+                        describe,
+                    ),
+                    None => Ok(Vec::new()),
+                }
+            }));
     }
 
     /// Returns true if `user` can edit moved files at their address, or wherever they went from

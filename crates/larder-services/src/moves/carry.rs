@@ -13,6 +13,7 @@ use larder_drive::{
 };
 use larder_store::Durability;
 use larder_store::catalog::moves::{self, Provenance};
+use larder_store::catalog::{PAGE_SIZE, paginate};
 use std::collections::HashMap;
 
 /// The two projects of a move whose commits have been made.
@@ -27,8 +28,9 @@ impl Moves {
     /// deleting them. `copies` maps each source to its copy. A pair is skipped unless the caller has put the
     /// copy in its place, so that nobody can apply other people's rules to existing files.
     ///
-    /// Share links do not follow, because the server cannot tell that a copy is the same file. The
-    /// caller must be allowed to write in both projects, whose drives must not be filtered.
+    /// Share links do not follow, because the server cannot tell that a copy is the same file, but
+    /// whatever keeps a file out of links does. The caller must be allowed to write in both projects,
+    /// whose drives must not be filtered.
     ///
     /// # Errors
     /// `Invalid` if both projects are the same; catalog errors.
@@ -47,6 +49,13 @@ impl Moves {
         });
 
         let known_copies = self.carry_to_copies(&caller.user, (from, to), copies)?;
+        self.shares
+            .carry_restrictions(from.project, to.project, |node| {
+                match find_copy((from.drive, to.drive), &known_copies, node)? {
+                    Some(copy) if had_name_last(from.drive, node)? => Ok(Some(copy)),
+                    _ => Ok(None),
+                }
+            })?;
 
         let actor = Actor {
             device: caller.device(),
@@ -93,11 +102,7 @@ impl Moves {
         self.carry_rules((from, to), user, &moved)?;
 
         self.carry_stars((from, to), |node| {
-            let is_top = |id| known_copies.contains_key(&id);
-            match moves::path_below(from.drive.catalog(), node, is_top)? {
-                Some((top, path)) => find_below(to.drive, known_copies[&top], &path),
-                None => Ok(None),
-            }
+            find_copy((from.drive, to.drive), &known_copies, node)
         })?;
         Ok(known_copies)
     }
@@ -224,6 +229,35 @@ pub(super) fn add_star(drive: &Drive, user: &str, node: NodeId) -> Result<()> {
         Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict) => Ok(()),
         starred => starred.map(drop),
     }
+}
+
+/// Returns the node that has the path of `node` below one of `copies`, which maps sources to copies.
+fn find_copy(
+    (from, to): (&Drive, &Drive),
+    copies: &HashMap<NodeId, NodeId>,
+    node: NodeId,
+) -> Result<Option<Node>> {
+    match moves::path_below(from.catalog(), node, |id| copies.contains_key(&id))? {
+        Some((top, path)) => find_below(to, copies[&top], &path),
+        None => Ok(None),
+    }
+}
+
+/// Returns false if `node` was deleted and another node has had its name since. A copy at that path
+/// is then the copy of the other node.
+fn had_name_last(drive: &Drive, node: NodeId) -> Result<bool> {
+    let catalog = drive.catalog();
+    let node = catalog.node(node)?;
+    let (0, Some(name)) = (node.nlink, node.name) else {
+        return Ok(true);
+    };
+    if existing(catalog.lookup(node.parent, &name))?.is_some() {
+        return Ok(false);
+    }
+
+    let location = (node.parent, name);
+    let last = paginate(|last| catalog.deletions_at(&location, last, PAGE_SIZE)).last();
+    Ok(last.transpose()?.is_none_or(|last| last.node == node.id))
 }
 
 fn find_below(drive: &Drive, top: NodeId, path: &DrivePath) -> Result<Option<Node>> {

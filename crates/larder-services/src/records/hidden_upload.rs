@@ -1,10 +1,11 @@
 //! The record of a file that arrived through an upload-only link. See `shares::hidden_uploads`.
 
+use super::documents::find_by_document;
 use super::{Precondition, RecordChanges, Records, Stored, UnknownFields};
-use larder_core::{NodeId, Result};
-use larder_store::Durability;
+use larder_core::{Node, NodeId, Result};
+use larder_drive::ReturningFile;
+use larder_store::Op;
 use larder_store::catalog::{RecordRange, RecordTable};
-use larder_store::kv_catalog::documents;
 use serde::{Deserialize, Serialize};
 
 /// The start of all keys and index keys. The records share their table with the guards.
@@ -65,27 +66,41 @@ impl Stored for HiddenUpload {
 
 impl Records {
     /// Returns the record of `file`, if it is a hidden upload in the project of this catalog.
-    pub(crate) fn hidden_upload(&self, file: NodeId) -> Result<Option<HiddenUpload>> {
-        // An editor's backup of an upload has passed on its document, but still has its content.
-        let document = documents::document_id(self.catalog(), file)?.unwrap_or(file);
-        let found = self.find::<HiddenUpload>(&HiddenUpload::key_for(document))?;
-        Ok(found.map(|stored| stored.record))
+    pub(crate) fn hidden_upload(&self, file: &Node) -> Result<Option<HiddenUpload>> {
+        find_by_document(self.catalog(), file, |document| {
+            self.find(&HiddenUpload::key_for(document))
+        })
     }
 
-    /// Hides the `copy` of `file` that a restore is about to create in `folder`, if `file` is a
-    /// hidden upload. A restore copies the files that have moved away.
-    pub(crate) fn hide_restored_copy(
-        &self,
-        file: NodeId,
-        copy: NodeId,
-        folder: NodeId,
-    ) -> Result<()> {
-        let Some(original) = self.hidden_upload(file)? else {
-            return Ok(());
+    /// Returns the operations that mark a file that a restore brings back with a state of `upload`.
+    ///
+    /// The file is withheld only if it was in the inbox at that time. For example, a restore copies
+    /// an inbox that has moved away, and the copy becomes the inbox of the files in it.
+    pub(crate) fn hide_returning_ops(&self, upload: &HiddenUpload, file: ReturningFile) -> Vec<Op> {
+        let was_withheld = upload
+            .inbox
+            .is_some_and(|inbox| file.former_folder.is_none_or(|former| former == inbox));
+        let returned = HiddenUpload {
+            document: file.document,
+            inbox: if was_withheld {
+                Some(file.folder)
+            } else {
+                upload.inbox
+            },
+            ..upload.clone()
         };
-        let upload = HiddenUpload::new(copy, original.inbox.and(Some(folder)));
+
+        if returned == *upload {
+            return Vec::new();
+        }
+        self.hide_upload_ops(&returned)
+    }
+
+    /// Returns the operations that store `upload`, for the commit that adds its file.
+    pub(crate) fn hide_upload_ops(&self, upload: &HiddenUpload) -> Vec<Op> {
         let mut changes = RecordChanges::default();
-        changes.put(&upload, Precondition::Any);
-        self.commit_with(changes, Durability::Process)
+        changes.put(upload, Precondition::Any);
+        let (_no_preconditions, ops) = self.commit_parts(changes);
+        ops
     }
 }

@@ -17,6 +17,7 @@ mod audit_budget;
 mod changed_transfers;
 mod changes;
 mod counted_download;
+mod documents;
 mod guard;
 mod hidden_upload;
 mod invite;

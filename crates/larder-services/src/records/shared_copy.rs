@@ -1,8 +1,13 @@
 //! The record that ties a shared copy of a photo to its original. See `shares::copies`.
 
-use super::{BY_KEY, Records, Stored, UnknownFields};
-use larder_core::{NodeId, ProjectNumber, Result};
+use super::documents::find_by_document;
+use super::{
+    BY_KEY, MemberRecord, Precondition, RecordChanges, Records, Stored, UnknownFields,
+    project_range,
+};
+use larder_core::{Node, NodeId, ProjectNumber, Result};
 use larder_store::catalog::{RecordRange, RecordTable};
+use larder_store::{Catalog, Durability};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -34,10 +39,11 @@ pub(crate) struct Original {
 }
 
 impl SharedCopy {
-    /// The index of copies by the project of their original.
+    /// The index of copies by the project and the document of their original. The entries of earlier
+    /// builds have only the project.
     pub(crate) const BY_ORIGINAL: u8 = 0;
 
-    /// Returns the key of a copy.
+    /// Returns the key of a copy, or the key in [`SharedCopy::BY_ORIGINAL`] for an original.
     pub(crate) fn key_for(project: ProjectNumber, document: NodeId) -> Vec<u8> {
         let mut key = project_key(project);
         key.extend(document.0.to_be_bytes());
@@ -48,6 +54,11 @@ impl SharedCopy {
     /// whose originals are in the project.
     pub(crate) fn project_range(project: ProjectNumber) -> RecordRange {
         RecordRange::StartsWith(project_key(project))
+    }
+
+    /// Returns the range of the entries in [`SharedCopy::BY_ORIGINAL`] that have only the project.
+    pub(crate) fn range_without_document(project: ProjectNumber) -> RecordRange {
+        RecordRange::Exact(project_key(project))
     }
 }
 
@@ -60,21 +71,62 @@ impl Stored for SharedCopy {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         match &self.original {
-            Some(original) => vec![(Self::BY_ORIGINAL, project_key(original.project))],
+            Some(original) => vec![(
+                Self::BY_ORIGINAL,
+                Self::key_for(original.project, original.document),
+            )],
             None => Vec::new(),
         }
     }
 }
 
 impl Records {
-    /// Returns the projects whose files have shared copies in `project`.
+    /// Returns the record of `file`, if it is a shared copy. `catalog` is the catalog of `project`.
+    pub(crate) fn shared_copy(
+        &self,
+        project: ProjectNumber,
+        catalog: &dyn Catalog,
+        file: &Node,
+    ) -> Result<Option<SharedCopy>> {
+        find_by_document(catalog, file, |document| {
+            self.find(&SharedCopy::key_for(project, document))
+        })
+    }
+
+    /// Stores the record of a copy. The caller must make the change durable.
+    pub(crate) fn put_shared_copy(&self, copy: &SharedCopy) -> Result<()> {
+        let mut changes = RecordChanges::default();
+        changes.put(copy, Precondition::Any);
+        self.commit_with(changes, Durability::Process)
+    }
+
+    /// Returns the projects whose files the links of `project` may show as shared copies. Reads no
+    /// more than one copy for each project, so the result can include others.
     pub(crate) fn projects_of_originals(
         &self,
         project: ProjectNumber,
     ) -> Result<BTreeSet<ProjectNumber>> {
-        let copies = self.all::<SharedCopy>(BY_KEY, &SharedCopy::project_range(project))?;
-        let originals = copies.into_iter().filter_map(|copy| copy.record.original);
-        Ok(originals.map(|original| original.project).collect())
+        let has_copy = |index, project| -> Result<bool> {
+            let range = SharedCopy::project_range(project);
+            Ok(!self.first_page::<SharedCopy>(index, range, 1)?.is_empty())
+        };
+        let mut found = BTreeSet::new();
+        if !has_copy(BY_KEY, project)? {
+            return Ok(found);
+        }
+
+        // A link shows a copy only while its creator is a member of both projects.
+        let mut candidates = BTreeSet::new();
+        for member in self.all::<MemberRecord>(BY_KEY, &project_range(project))? {
+            let memberships = self.memberships(&member.record.user)?;
+            candidates.extend(memberships.iter().map(|other| other.record.project));
+        }
+        for candidate in candidates {
+            if has_copy(Some(SharedCopy::BY_ORIGINAL), candidate)? {
+                found.insert(candidate);
+            }
+        }
+        Ok(found)
     }
 }
 

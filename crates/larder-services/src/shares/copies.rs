@@ -8,21 +8,22 @@
 //! Each request works this out anew, and nothing is deleted. It therefore does not matter how the
 //! original went away, and restoring the original shares the photo again.
 
+use super::copy_places::{CopyPlaces, PlacedCopies, with_folders_above};
 use super::track;
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction};
 use crate::drives::Drives;
 use crate::records::{
-    BY_KEY, Original, Precondition, REMOVAL_BATCH_SIZE, RecordChanges, Records, ShareLink,
-    SharedCopy, Stored, UnknownFields, Versioned,
+    BY_KEY, Original, REMOVAL_BATCH_SIZE, RecordChanges, Records, ShareLink, SharedCopy, Stored,
+    UnknownFields, Versioned,
 };
 use larder_core::{DrivePath, Error, Node, NodeId, ProjectNumber, Result, existing, stop};
 use larder_drive::{HiddenFiles, desktop_trash, is_in_tree};
-use larder_store::catalog::{PAGE_SIZE, entries};
+use larder_store::catalog::{PAGE_SIZE, RecordRange, entries};
 use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Durability};
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The folder in a private project that has a subfolder for each shared selection.
@@ -133,9 +134,7 @@ impl SharedCopies {
             original,
             unknown_fields: UnknownFields::new(),
         };
-        let mut changes = RecordChanges::default();
-        changes.put(&record, Precondition::Any);
-        self.records.commit_with(changes, Durability::Process)
+        self.records.put_shared_copy(&record)
     }
 
     fn original_from(&self, (project, file): ProjectFile<'_>) -> Result<Option<Original>> {
@@ -151,12 +150,8 @@ impl SharedCopies {
 
     /// Returns the record of a file, if the file is a shared copy.
     fn find(&self, (project, file): ProjectFile<'_>) -> Result<Option<SharedCopy>> {
-        // An editor's backup of a copy has passed on its document, but is still a copy.
         let drive = self.drives.open(project)?;
-        let document = documents::document_id(drive.catalog(), file.id)?.unwrap_or(file.id);
-        let key = SharedCopy::key_for(project, document);
-        let found: Option<Versioned<SharedCopy>> = self.records.find(&key)?;
-        Ok(found.map(|stored| stored.record))
+        self.records.shared_copy(project, drive.catalog(), file)
     }
 
     fn all_in(&self, project: ProjectNumber) -> Result<Vec<SharedCopy>> {
@@ -178,14 +173,19 @@ impl SharedCopies {
     ) -> Result<()> {
         let drive = self.drives.open(project)?;
         let (copies, target_copy) = if target.is_folder() {
-            (self.all_in(project)?, None)
+            let source = (project, drive.catalog());
+            let below = CopyPlaces::default().below(&self.records, source, target.id)?;
+            (below, None)
         } else {
             let copy = self.find((project, target))?;
-            (Vec::from_iter(copy.clone()), copy)
+            (
+                Vec::from_iter(copy.clone().map(|copy| (target.id, copy))),
+                copy,
+            )
         };
 
         let permits = |project, action| self.access.permits_user(creator, project, action);
-        for copy in &copies {
+        for (file, copy) in &copies {
             stop::check()?;
             let Some(original) = &copy.original else {
                 continue;
@@ -196,11 +196,7 @@ impl SharedCopies {
                 continue;
             }
 
-            let file = documents::current_node(drive.catalog(), copy.document)?;
-            if is_in_tree(drive.catalog(), file)?
-                && with_folders_above(drive.catalog(), file)?.contains(&target.id)
-                && let Some(path) = existing(desktop_trash::hide_in(&drive).path_of(file))?
-            {
+            if let Some(path) = existing(desktop_trash::hide_in(&drive).path_of(*file))? {
                 let name = self.records.project(original.project)?.record.name;
                 let message =
                     format!("{path} is a copy of a file in {name}, which a viewer cannot share");
@@ -276,19 +272,11 @@ impl SharedCopies {
         folder: NodeId,
         places: &mut CopyPlaces,
     ) -> Result<u64> {
-        let placed = match places.0.entry(link.project) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => {
-                let drive = self.drives.open(link.project)?;
-                let copies = self.all_in(link.project)?;
-                unknown.insert(PlacedCopies::new(drive.catalog(), copies)?)
-            }
-        };
-
+        let drive = self.drives.open(link.project)?;
         let mut count = 0;
-        for (file, copy) in placed.at_or_below(folder) {
+        for (_, copy) in places.below(&self.records, (link.project, drive.catalog()), folder)? {
             stop::check()?;
-            if *file != folder && self.shown_original(copy, &link.creator)?.is_none() {
+            if self.shown_original(&copy, &link.creator)?.is_none() {
                 count += 1;
             }
         }
@@ -337,6 +325,59 @@ impl SharedCopies {
         Ok(found)
     }
 
+    /// Returns true if a link shows a copy of `file`. Reads only the copies of that file. `links_in`
+    /// returns the working links of a project.
+    pub(super) fn has_shown_copy(
+        &self,
+        (project, file): ProjectFile<'_>,
+        known: &mut CopyLinks,
+        links_in: impl Fn(ProjectNumber) -> Result<Vec<ShareLink>>,
+    ) -> Result<bool> {
+        // An original is always tracked.
+        let Some(document) = documents::tracked_id(self.drives.open(project)?.catalog(), file.id)?
+        else {
+            return Ok(false);
+        };
+
+        let index = Some(SharedCopy::BY_ORIGINAL);
+        if known.unindexed.is_none() {
+            let range = SharedCopy::range_without_document(project);
+            known.unindexed = Some(self.records.all(index, &range)?);
+        }
+        let range = RecordRange::Exact(SharedCopy::key_for(project, document));
+        let indexed = self.records.all::<SharedCopy>(index, &range)?;
+
+        for Versioned { record: copy, .. } in indexed.iter().chain(known.unindexed.iter().flatten())
+        {
+            stop::check()?;
+            if copy.original.as_ref().map(|original| original.document) != Some(document) {
+                continue;
+            }
+
+            let drive = self.drives.open(copy.project)?;
+            let catalog = drive.catalog();
+            let creators = match known.creators.entry(copy.project) {
+                Entry::Occupied(read) => read.into_mut(),
+                Entry::Vacant(unread) => {
+                    unread.insert(creators_by_target(catalog, links_in(copy.project)?)?)
+                }
+            };
+            let node = documents::current_node(catalog, copy.document)?;
+            if !is_in_tree(catalog, node)? {
+                continue;
+            }
+
+            for target in with_folders_above(catalog, node)? {
+                for creator in creators.get(&target).into_iter().flatten() {
+                    if self.shown_original(copy, creator)?.is_some() {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Keeps copies tied when they move to the project `to`, where `find_copy` finds the counterpart
     /// of a node. The records in `from` stay, because the move can be undone.
     pub(super) fn follow_move(
@@ -353,6 +394,19 @@ impl SharedCopies {
             }
         }
         Ok(())
+    }
+
+    /// Keeps `source` tied, if it is a copy, now that a client has moved it by uploading `moved`
+    /// and deleting it.
+    pub(super) fn follow_reupload(
+        &self,
+        source: ProjectFile<'_>,
+        moved: ProjectFile<'_>,
+    ) -> Result<()> {
+        match (self.find(source)?, self.find(moved)?) {
+            (Some(copy), None) => self.tie(moved, copy.original),
+            _ => Ok(()),
+        }
     }
 
     /// Removes the records of all copies in a project.
@@ -392,57 +446,28 @@ impl SharedCopies {
     }
 }
 
-/// Returns a node and all folders that contain it at any depth, through any of its hard links.
-pub(crate) fn with_folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
-    let mut found = HashSet::from([node]);
-    let mut pending = vec![node];
-    while let Some(id) = pending.pop() {
-        stop::check()?;
-        for (parent, _) in catalog.names(id)? {
-            let is_new = found.insert(parent);
-            if is_new {
-                pending.push(parent);
-            }
-        }
-    }
-    Ok(found)
+/// What [`SharedCopies::has_shown_copy`] has read, for one listing of one project.
+#[derive(Default)]
+pub(crate) struct CopyLinks {
+    /// The result of [`creators_by_target`] for each project that has copies.
+    creators: HashMap<ProjectNumber, HashMap<NodeId, Vec<String>>>,
+    /// The copies whose index entries lack the document of the original.
+    unindexed: Option<Vec<Versioned<SharedCopy>>>,
 }
 
-/// Remembers where the copies of each project are, while one request describes several links.
-#[derive(Default)]
-pub(crate) struct CopyPlaces(HashMap<ProjectNumber, PlacedCopies>);
-
-/// The copies that are in a project's tree, by the links that would show them.
-#[derive(Default)]
-struct PlacedCopies {
-    /// Each copy, with its current node.
-    copies: Vec<(NodeId, SharedCopy)>,
-    /// The indexes of the copies that a link to each file or folder would show.
-    by_target: HashMap<NodeId, Vec<usize>>,
-}
-
-impl PlacedCopies {
-    fn new(catalog: &dyn Catalog, copies: Vec<SharedCopy>) -> Result<Self> {
-        let mut placed = Self::default();
-        for copy in copies {
-            let file = documents::current_node(catalog, copy.document)?;
-            if !is_in_tree(catalog, file)? {
-                continue;
-            }
-
-            for target in with_folders_above(catalog, file)? {
-                let indexes = placed.by_target.entry(target).or_default();
-                indexes.push(placed.copies.len());
-            }
-            placed.copies.push((file, copy));
+/// Returns the creators of those `links` that allow reading, by the target of the link.
+fn creators_by_target(
+    catalog: &dyn Catalog,
+    links: Vec<ShareLink>,
+) -> Result<HashMap<NodeId, Vec<String>>> {
+    let mut creators: HashMap<NodeId, Vec<String>> = HashMap::new();
+    for link in links {
+        if link.kind.allows_read() {
+            let target = link.current_node(catalog)?;
+            creators.entry(target).or_default().push(link.creator);
         }
-        Ok(placed)
     }
-
-    fn at_or_below(&self, target: NodeId) -> impl Iterator<Item = &(NodeId, SharedCopy)> {
-        let indexes = self.by_target.get(&target).into_iter().flatten();
-        indexes.map(|&index| &self.copies[index])
-    }
+    Ok(creators)
 }
 
 /// The copies that are withdrawn from one link, for a single request.

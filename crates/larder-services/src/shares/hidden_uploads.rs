@@ -1,8 +1,9 @@
 //! Keeps a link from showing what guests have added through an upload-only link, until the user has
 //! confirmed that. Those guests were told that other people with the link cannot see their files.
 //!
-//! Each such file has a record, which outlives the upload link and follows the file through saves
-//! and moves. The record is removed once a user reveals the file, or the file leaves the history.
+//! Each such file has a record, which outlives the upload link and follows the file through saves,
+//! moves and restores. The record is removed once a user reveals the file, or the file leaves the
+//! history.
 //!
 //! A link can also come to reach such a file without a question, for example when the file is
 //! restored, or its folder is moved. Links to folders therefore leave the file out for as long as it
@@ -17,9 +18,9 @@ use larder_core::{
     DrivePath, Error, ErrorCode, ErrorParams, Node, NodeId, ProjectNumber, Result, existing, stop,
 };
 use larder_drive::{Drive, HiddenFiles, desktop_trash, is_in_tree, is_within};
+use larder_store::Durability;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange, entries};
 use larder_store::kv_catalog::documents;
-use larder_store::{Durability, Op};
 
 impl ShareLinks {
     /// Checks that a link to the folder `shown` reveals no hidden upload. If the user has confirmed
@@ -100,15 +101,6 @@ impl ShareLinks {
         Ok(Some(folder))
     }
 
-    /// Returns the operations that mark the new file `node` as a hidden upload.
-    pub(super) fn hide_upload_ops(&self, node: NodeId, inbox: Option<NodeId>) -> Vec<Op> {
-        // The document ID of a new file is its node ID.
-        let mut changes = RecordChanges::default();
-        changes.put(&HiddenUpload::new(node, inbox), Precondition::Any);
-        let (_no_preconditions, ops) = self.records.commit_parts(changes);
-        ops
-    }
-
     /// Keeps uploads hidden when they move to the project `to`, where `find_copy` finds the
     /// counterpart of a node. The records in `from` stay, because the move can be undone.
     pub(super) fn move_hidden_uploads(
@@ -131,6 +123,35 @@ impl ShareLinks {
             }
         }
         Ok(())
+    }
+
+    /// Keeps `source` hidden, if it is an upload, now that a client has moved it by uploading `copy`
+    /// and deleting it. Does nothing if the copy is marked already.
+    pub(super) fn hide_reuploaded(
+        &self,
+        (from, source): (&Drive, &Node),
+        (to, copy): (&Drive, &Node),
+    ) -> Result<()> {
+        let find = |drive: &Drive, file: &Node| {
+            let records = self.records.with_catalog(drive.shared_catalog());
+            records.hidden_upload(file)
+        };
+        let (Some(upload), None) = (find(from, source)?, find(to, copy)?) else {
+            return Ok(());
+        };
+
+        let mut inbox = None;
+        if upload.inbox == Some(source.parent) && copy.parent != NodeId::ROOT {
+            // No client says whether it has moved the file or its whole folder. A moved folder has
+            // kept its name, or else the old folder is gone and the new one is newer than the file.
+            let old = from.catalog().node(source.parent)?;
+            let new = to.catalog().node(copy.parent)?;
+            let is_renamed = new.btime >= source.btime && !is_in_tree(from.catalog(), old.id)?;
+            if old.name == new.name || is_renamed {
+                inbox = Some(new.id);
+            }
+        }
+        self.hide_upload(to, copy.id, inbox)
     }
 
     /// Marks what a project's upload-only links received before uploads had records. That includes
@@ -194,7 +215,7 @@ impl HiddenFiles for WithheldUploads {
     }
 
     fn hides(&self, file: &Node) -> Result<bool> {
-        let upload = self.0.hidden_upload(file.id)?;
+        let upload = self.0.hidden_upload(file)?;
         Ok(upload.is_some_and(|upload| upload.inbox == Some(file.parent)))
     }
 }

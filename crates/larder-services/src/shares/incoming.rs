@@ -8,7 +8,7 @@
 //! receives. It is kept only in memory, because visitors cannot restart the server to reset it.
 
 use super::{ShareLinks, track};
-use crate::records::{GuardRecord, Precondition, RecordChanges, ShareLink, Stored};
+use crate::records::{GuardRecord, HiddenUpload, Precondition, RecordChanges, ShareLink, Stored};
 use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, ProjectNumber, Result};
 use larder_drive::{Actor, Drive, FinalizedUpload, WriteTarget};
 use larder_store::{Durability, Op};
@@ -155,7 +155,8 @@ impl ShareLinks {
         let name = content.publish_with_unique_name(actor, target, |node| {
             let mut ops = [ops.clone(), extra_ops(node)].concat();
             if !link.kind.allows_read() {
-                ops.extend(self.hide_upload_ops(node, inbox));
+                // The document ID of a new file is its node ID.
+                ops.extend(records.hide_upload_ops(&HiddenUpload::new(node, inbox)));
                 hidden_file.set(Some(node));
             }
             ops

@@ -1,6 +1,6 @@
 //! Lists share links, by project, or by creator across all projects.
 
-use super::{CopyPlaces, ShareLinks, incoming, secret_context};
+use super::{CopyLinks, CopyPlaces, ProjectFile, ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
@@ -57,6 +57,16 @@ impl ShareLinks {
     ) -> Result<Vec<(ShareLink, Vec<NodeId>)>> {
         self.copies
             .links_to_copies(project, |project| self.active_in(project))
+    }
+
+    /// Returns true if a working link shows a copy of `file`.
+    pub(crate) fn shows_copy_of(
+        &self,
+        file: ProjectFile<'_>,
+        known: &mut CopyLinks,
+    ) -> Result<bool> {
+        self.copies
+            .has_shown_copy(file, known, |project| self.active_in(project))
     }
 
     /// Returns true if a new visitor can use the link, provided that its target exists.
@@ -201,7 +211,12 @@ impl ShareLinks {
         let shown = self.as_shown(&link, &drive)?;
         let inactive =
             path.is_none() || existing(shown.path_of(id))?.is_none() || !self.is_active(&link)?;
-        let withdrawn = self.copies.count_withdrawn(&link, id, places)?;
+        let is_folder = node.is_some_and(|node| node.is_folder());
+        let withdrawn = if is_folder {
+            self.copies.count_withdrawn(&link, id, places)?
+        } else {
+            0
+        };
 
         // A token that cannot create links must not learn a secret, which would outlive the token.
         let may_see_secret = link.creator == caller.user
@@ -227,7 +242,7 @@ impl ShareLinks {
             project: self.records.project(link.project)?.record.id,
             path: path.as_ref().map(DrivePath::to_text),
             former_path: former_path.as_ref().map(DrivePath::to_text),
-            is_folder: node.is_some_and(|node| node.is_folder()),
+            is_folder,
             kind: link.kind,
             by: link.creator,
             created_at: time::rfc3339(link.created_at),

@@ -4,7 +4,7 @@
 //! This module creates and removes links. `listing` lists them, `update` updates them, `target`
 //! resolves their targets, `incoming` publishes uploaded files, and `parcels` removes expired ones.
 //! `hidden_uploads` asks before uploads become readable, `logins` ends the links of a lost device,
-//! and `copies` ties shared photos to their originals.
+//! `copies` ties shared photos to their originals, and `copy_places` finds them in a folder.
 //!
 //! A link only works while its creator may share the project's files, and an app's link only until
 //! the app is revoked. When a member leaves the project, their links are removed, so that a later user
@@ -12,6 +12,7 @@
 //! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
 mod copies;
+mod copy_places;
 mod fetch_budget;
 mod hidden_uploads;
 mod incoming;
@@ -21,8 +22,9 @@ mod parcels;
 mod target;
 mod update;
 
-pub(crate) use copies::{CopyPlaces, with_folders_above};
+pub(crate) use copies::CopyLinks;
 pub use copies::{ProjectFile, SELECTIONS_FOLDER, SharedCopies};
+pub(crate) use copy_places::{CopyPlaces, with_folders_above};
 pub(crate) use incoming::over_upload_limit;
 pub use logins::LinkFate;
 pub use target::{ShareTarget, unknown_link};
@@ -39,6 +41,7 @@ use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
 use larder_core::{
     DAY_NS, DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
+    existing,
 };
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::NewShare;
@@ -436,6 +439,37 @@ impl ShareLinks {
         self.copies.remove_for_project(project)
     }
 
+    /// Keeps guests' uploads hidden, and shared copies tied, when they move to the project `to`,
+    /// where `find_copy` finds the counterpart of a node. The caller must make the change durable.
+    pub(crate) fn carry_restrictions(
+        &self,
+        from: ProjectNumber,
+        to: ProjectNumber,
+        find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
+    ) -> Result<()> {
+        self.copies.follow_move(from, to, &find_copy)?;
+        self.move_hidden_uploads(from, to, &find_copy)
+    }
+
+    /// Like [`ShareLinks::carry_restrictions`], for one file that a client has deleted as `source`
+    /// and uploaded as `copy`, without reporting the move.
+    pub(crate) fn carry_restrictions_to(
+        &self,
+        (from, source): (ProjectNumber, NodeId),
+        (to, copy): (ProjectNumber, NodeId),
+    ) -> Result<()> {
+        let (old, new) = (self.drives.open(from)?, self.drives.open(to)?);
+        let (Some(source), Some(copy)) = (
+            existing(old.catalog().node(source))?,
+            existing(new.catalog().node(copy))?,
+        ) else {
+            return Ok(());
+        };
+
+        self.copies.follow_reupload((from, &source), (to, &copy))?;
+        self.hide_reuploaded((&*old, &source), (&*new, &copy))
+    }
+
     /// Moves the links that `follows` accepts to the project `to`, if `find_copy` returns a copy of
     /// their target there and the project has room for them. The caller must make the change
     /// durable.
@@ -451,8 +485,7 @@ impl ShareLinks {
         find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
     ) -> Result<()> {
         // This comes first, so that a link never shows a withdrawn copy in between.
-        self.copies.follow_move(from, to, &find_copy)?;
-        self.move_hidden_uploads(from, to, &find_copy)?;
+        self.carry_restrictions(from, to, &find_copy)?;
 
         let links: Vec<Versioned<ShareLink>> = self
             .records

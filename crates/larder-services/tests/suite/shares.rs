@@ -1,6 +1,8 @@
 //! Tests share links: what they give access to and for how long, and who may create and remove
 //! them.
 
+mod contents;
+
 use crate::support::{
     DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator,
     services, set_role, user, users, write,

@@ -270,6 +270,11 @@ impl MoveRecognizer {
 
         let mut copies = HashMap::new();
         for file in files {
+            // Unlike the versions, these follow even if a link shows the destination.
+            moves
+                .shares
+                .carry_restrictions_to((route.from, file.source), (route.to, file.copy))?;
+
             let top = file.folders((from.drive, to.drive))?.pop();
             let (source, copy) = top.unwrap_or((file.source, file.copy));
             copies.insert(source, copy);
