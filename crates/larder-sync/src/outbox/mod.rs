@@ -6,7 +6,7 @@
 //!
 //! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion
 //!   makes unnecessary. `versions` decides which replaced content is sent nevertheless.
-//! - `short_lived` cancels the entries of deleted items that the server is known to lack.
+//! - `removed` cancels the claimed entries of deleted items, once the server's state is known.
 //! - `pauses` makes a pause follow its file, and lets a deletion end an upload.
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
@@ -38,9 +38,9 @@ pub(crate) mod outdated;
 pub(crate) mod pauses;
 mod queue;
 mod queued_removals;
+mod removed;
 mod rewrite;
 mod server_state;
-mod short_lived;
 mod takeover;
 mod times;
 mod versions;
