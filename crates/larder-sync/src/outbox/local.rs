@@ -9,19 +9,14 @@
 
 use super::outdated::Item;
 use super::queue::QueueState;
+use super::xattrs::with_xattrs;
 use super::{
     conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite, versions,
 };
-use larder_core::{
-    Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, NameTiming, Node, NodeId,
-    NodeWithXattrs, OutboxStep, Result,
-};
+use larder_core::{Error, Location, ManifestRoot, NameTiming, Node, NodeId, OutboxStep, Result};
 use larder_drive::database;
 use larder_store::catalog::{Op, RawTable, Unlink, is_backup_name};
 use larder_store::kv_catalog::{Txn, encode};
-
-/// Names and values of extended attributes.
-type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The effect of a local change on the existence of a node.
 enum Creation {
@@ -264,24 +259,6 @@ fn content_to_check(txn: &Txn<'_>, node: &Node) -> Result<Option<ManifestRoot>> 
     } else {
         Ok(None)
     }
-}
-
-/// Returns a node with as many of its extended attributes as fit into one step, along with the
-/// remaining attributes.
-pub(super) fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
-    let mut xattrs = Vec::new();
-    let mut rest = Vec::new();
-    let mut bytes = 0;
-    for name in txn.xattr_names(node.id)? {
-        let value = txn.xattr(node.id, &name)?.unwrap_or_default();
-        bytes += name.len() + value.len();
-        if bytes <= MAX_CREATE_XATTRS_BYTES {
-            xattrs.push((name, value));
-        } else {
-            rest.push((name, value));
-        }
-    }
-    Ok((NodeWithXattrs::new(node, xattrs), rest))
 }
 
 /// Queues a step. The step may be merged into an earlier entry, or cancel the earlier entries of a

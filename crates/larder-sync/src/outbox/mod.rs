@@ -17,7 +17,7 @@
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
 //! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders, and
 //!   `backups` ties a save to the content that it moves aside.
-//! - `marks` stores facts that a node has no field for.
+//! - `marks` stores facts that a node has no field for, and `xattrs` reads a new node's attributes.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
@@ -44,6 +44,7 @@ mod server_state;
 mod takeover;
 mod times;
 mod versions;
+mod xattrs;
 
 pub(crate) use backups::expect_saved_contents;
 pub(crate) use conflicts::{mark_revived_step, received_record, redacted};

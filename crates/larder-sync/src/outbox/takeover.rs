@@ -5,7 +5,8 @@
 //! restores a file, moves it and then edits it, moves and edits only the copy.
 
 use super::outdated::Item;
-use super::{conflicts, databases, dirty, known_entries, link_counts, local, server_state};
+use super::xattrs::with_xattrs;
+use super::{conflicts, databases, dirty, known_entries, link_counts, server_state};
 use larder_core::{
     Error, Location, ManifestRoot, Name, Node, NodeContent, NodeId, NodeWithXattrs, OutboxStep,
     Result,
@@ -14,9 +15,6 @@ use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
 use larder_store::kv_catalog::Txn;
 use std::collections::BTreeSet;
-
-/// The start of the attributes that describe one node's past, and do not apply to its copy.
-const HIDDEN_XATTR_PREFIX: &[u8] = b"larder.";
 
 /// The copies that replace the nodes of an entry's `Undelete` steps.
 #[derive(Debug)]
@@ -203,7 +201,7 @@ impl Successor {
             content,
             ..copy
         };
-        let (created, _) = local::with_xattrs(txn, created)?;
+        let (created, _) = with_xattrs(txn, created)?;
         Ok(OutboxStep::Create {
             at: self.at,
             node: Box::new(created),
@@ -223,9 +221,10 @@ impl Successor {
             ..original
         };
 
+        // Larder's hidden attributes describe the original's past, and do not apply to the copy.
         let mut xattrs = Vec::new();
         for key in txn.xattr_names(self.original)? {
-            if !key.starts_with(HIDDEN_XATTR_PREFIX)
+            if !key.starts_with(b"larder.")
                 && let Some(value) = txn.xattr(self.original, &key)?
             {
                 xattrs.push((key, value));
