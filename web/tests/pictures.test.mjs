@@ -55,6 +55,31 @@ function silence() {
   return Buffer.concat(parts.map((part) => Buffer.from(part)));
 }
 
+test("a browser that is logged out from elsewhere drops its thumbnails", async ({
+  server,
+  anna,
+  openTrip,
+}) => {
+  const page = await openTrip();
+  const image = page.getByRole("row").filter({ hasText: "0.png" }).locator("img");
+  await expect(image).toHaveJSProperty("naturalWidth", 64);
+  const url = await image.getAttribute("src");
+  const isCached = () =>
+    page.evaluate(
+      (url) =>
+        fetch(url, { cache: "only-if-cached", mode: "same-origin" }).then(
+          ({ ok }) => ok,
+          () => false,
+        ),
+      url,
+    );
+  expect(await isCached()).toBe(true);
+
+  await server.send("DELETE", "/api/auth/sessions", { by: anna });
+  await expect(page.getByRole("heading", { level: 1, name: "Log in" })).toBeVisible();
+  await expect.poll(isCached).toBe(false);
+});
+
 test("images appear in the list, the gallery and the viewer", async ({ openTrip }) => {
   const page = await openTrip();
   const first = page.getByRole("row").filter({ hasText: "0.png" });

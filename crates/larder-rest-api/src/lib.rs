@@ -222,11 +222,20 @@ impl Rest {
         let (head, body) = request.into_parts();
         Box::pin(async move {
             let is_guest = caller.as_ref().is_ok_and(|caller| caller.link().is_some());
-            match self.respond(&head, body, caller).await {
+            // Only reads count, because a wrong password is an unknown caller too.
+            let has_session_ended = matches!(caller, Err(AuthError::Unknown))
+                && head.method == Method::GET
+                && has_only_cookie(&head);
+
+            let mut response = match self.respond(&head, body, caller).await {
                 Ok(response) => response,
                 Err(failure) if is_guest => failure.for_guests().into_logged_response(&head),
                 Err(failure) => failure.into_logged_response(&head),
+            };
+            if has_session_ended {
+                reply::clear_browser_cache(response.headers_mut());
             }
+            response
         })
     }
 
@@ -535,4 +544,9 @@ fn docs(_: &ApiCall) -> HandlerResult {
     static TEXT: LazyLock<Bytes> =
         LazyLock::new(|| docs_page::render(&openapi::document(ENDPOINTS)).into());
     Ok(Reply::page(TEXT.clone()))
+}
+
+/// Returns true if a session cookie is the request's only credential.
+fn has_only_cookie(head: &request::Parts) -> bool {
+    head.extensions.get::<SessionCookie>().is_some() && !head.headers.contains_key(AUTHORIZATION)
 }

@@ -6,7 +6,7 @@
 use crate::call::RoomToken;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use larder_api_common::{Body, Failure, SessionCookie, response};
 use larder_core::{Error, Result};
 use larder_http::{Coding, MAX_UNCOMPRESSED_BYTES};
@@ -182,16 +182,17 @@ impl Reply {
         if let Some(cookie) = self.cookie {
             let is_logout = cookie.0.is_none();
             if is_logout {
-                // Browsers cache thumbnails without revalidating them, so they would outlive the
-                // session.
-                response
-                    .headers_mut()
-                    .insert("clear-site-data", HeaderValue::from_static("\"cache\""));
+                clear_browser_cache(response.headers_mut());
             }
             response.extensions_mut().insert(cookie);
         }
         response
     }
+}
+
+/// Tells a browser whose session has ended to drop its thumbnails, which it never revalidates.
+pub(crate) fn clear_browser_cache(headers: &mut HeaderMap) {
+    headers.insert("clear-site-data", HeaderValue::from_static("\"cache\""));
 }
 
 impl Content {
