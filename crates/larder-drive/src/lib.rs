@@ -129,9 +129,9 @@ pub use mount::{
 };
 pub use names::{is_clutter, is_trash_name};
 pub use project_move::{
-    HistoryCounts, HistoryMove, MoveEnd, MoveEvidence, MoveRequest, MoveRoute, MoveTarget, Moved,
-    MovedFiles, PreparedMove, ProjectMove, RecognizedFile, Reversal, adopt_returned,
-    are_counterparts, is_history_left, left_histories,
+    ConfirmedMove, HistoryCounts, HistoryMove, MoveEnd, MoveEvidence, MoveRequest, MoveRoute,
+    MoveTarget, Moved, MovedFiles, PreparedMove, ProjectMove, RecognizedFile, Reversal,
+    adopt_returned, are_counterparts, is_history_left, left_histories,
 };
 pub use reachability::{is_in_tree, is_purged, is_within};
 pub use runs::RunWriter;

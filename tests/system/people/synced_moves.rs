@@ -87,14 +87,10 @@ fn files_that_move_to_or_from_a_synced_folder_take_their_versions_along() {
         assert_taken_back(&[letter, inner]);
     }
 
-    // The server never sees the edit in `home`, and the editor has replaced the inode.
+    // The file gets a new modification time on its way.
     write_versions(&home, &["will"], || sync("home"));
-    process::ok(
-        "sed",
-        &["-i", "s/final/edited/", text(&home.join("will"))],
-        TIMEOUT_SECS,
-    );
     mv(&home.join("will"), &private);
+    process::ok("touch", &[text(&private.join("will"))], TIMEOUT_SECS);
     ["home", "private"].into_iter().for_each(sync);
     assert_taken_back(&["will"]);
 

@@ -6,7 +6,7 @@
 
 mod recognized;
 
-pub use recognized::{MoveEvidence, RecognizedFile};
+pub use recognized::{ConfirmedMove, MoveEvidence, RecognizedFile};
 
 use super::MoveEnd;
 use crate::drive::cross_project::SharedChunks;
@@ -78,7 +78,7 @@ impl HistoryCounts {
                 let deleted = drive.history().deleted_in_folder(id, None, 1)?;
                 counts.left += deleted.entries.len() as u64;
             } else if let Some(history) = movable_history(drive, &node, Some(user))?
-                && keeps_long_enough((drive, to), &history, &node)
+                && keeps_long_enough((drive, to), &history)
             {
                 // The backup of a single file does not come along.
                 counts.left += u64::from(history.has_backups && nodes.contains(&id));
@@ -321,12 +321,12 @@ impl<'a> Attempt<'a> {
             }
             MovedFiles::All | MovedFiles::Returned => None,
         };
-        let drives = (self.plan.from.drive, self.plan.to.drive);
         if let Some(copy) = copy
             && self.is_copy(&copy, source)?
             && is_in_tree(self.copies(), copy.id)?
             && let Some(history) = movable_history(self.plan.from.drive, source, writer)?
-            && (writer.is_none() || keeps_long_enough(drives, &history, &copy))
+            && (writer.is_none()
+                || keeps_long_enough((self.plan.from.drive, self.plan.to.drive), &history))
         {
             self.add_versions(&copy, &history.contents)?;
             if matches!(
@@ -603,15 +603,13 @@ fn movable_history(
     Ok(Some(history))
 }
 
-/// Returns false if a move would give `copy` earlier versions, and make them expire sooner.
-fn keeps_long_enough((from, to): (&Drive, &Drive), history: &FileHistory, copy: &Node) -> bool {
-    // An unedited copy may have other chunks than the file, but has its modification time.
-    let unedited = history.nodes.last().filter(|file| file.mtime == copy.mtime);
-    let current = &unedited.unwrap_or(copy).content;
+/// Returns false if a file has earlier versions that would expire sooner after a move.
+fn keeps_long_enough((from, to): (&Drive, &Drive), history: &FileHistory) -> bool {
+    let file = history.nodes.last().map(|file| &file.content);
     let has_versions = history
         .contents
         .iter()
-        .any(|state| state.content != *current);
+        .any(|state| Some(&state.content) != file);
     !has_versions || to.retention().history_ns() >= from.retention().history_ns()
 }
 

@@ -25,7 +25,8 @@ mod returning;
 mod tree_size;
 
 pub use history_move::{
-    HistoryCounts, HistoryMove, MoveEvidence, MovedFiles, RecognizedFile, are_counterparts,
+    ConfirmedMove, HistoryCounts, HistoryMove, MoveEvidence, MovedFiles, RecognizedFile,
+    are_counterparts,
 };
 pub use left_history::{is_history_left, left_histories};
 pub use returning::adopt_returned;

@@ -40,6 +40,16 @@ pub enum MoveEvidence {
     Name,
 }
 
+/// The two files of a [`RecognizedFile`] for which the evidence holds.
+pub struct ConfirmedMove {
+    /// The deleted file.
+    pub source: Node,
+    /// The new file.
+    pub copy: Node,
+    /// True if their contents differ. The two may then be unrelated files with the same name.
+    pub is_edited: bool,
+}
+
 impl RecognizedFile {
     /// Returns the source and the copy, if the source is still deleted and `evidence` holds for
     /// them. Unless `may_hash` is set, contents of the same size are assumed to be equal.
@@ -51,7 +61,7 @@ impl RecognizedFile {
         (from, to): (&Drive, &Drive),
         evidence: MoveEvidence,
         may_hash: bool,
-    ) -> Result<Option<(Node, Node)>> {
+    ) -> Result<Option<ConfirmedMove>> {
         let (Some(source), Some(copy)) = (
             retained(from.catalog(), self.source)?,
             existing(to.catalog().node(self.copy))?,
@@ -83,23 +93,22 @@ impl RecognizedFile {
             return Ok(None);
         }
 
-        if old == new
-            || (evidence == MoveEvidence::Name && self.is_later_version(&source, (to, &copy))?)
-        {
-            return Ok(Some((source, copy)));
+        // A file that was edited in a mount may have other chunk boundaries than its upload.
+        let mut is_edited = old.size_bytes != new.size_bytes;
+        if !is_edited && old != new && may_hash {
+            let hash = content_hash(from, old)?;
+            is_edited = hash.is_none() || hash != content_hash(to, new)?;
         }
-        if old.size_bytes != new.size_bytes {
+        if is_edited
+            && !(evidence == MoveEvidence::Name && self.is_later_version(&source, (to, &copy))?)
+        {
             return Ok(None);
         }
-
-        // A file that was edited in a mount may have other chunk boundaries than its upload.
-        if may_hash {
-            let hash = content_hash(from, old)?;
-            if hash.is_none() || hash != content_hash(to, new)? {
-                return Ok(None);
-            }
-        }
-        Ok(Some((source, copy)))
+        Ok(Some(ConfirmedMove {
+            source,
+            copy,
+            is_edited,
+        }))
     }
 
     /// Returns false if the source was deleted with a folder that the copy is not in. For example,

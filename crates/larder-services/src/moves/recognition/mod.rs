@@ -284,7 +284,7 @@ impl MoveRecognizer {
         }
 
         let mut outcome = Ok(());
-        if !route.adds_readers {
+        if !route.leaves_history {
             let history_move = HistoryMove {
                 from,
                 to,

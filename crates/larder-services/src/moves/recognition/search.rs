@@ -6,7 +6,7 @@ use super::journal::RecentCommit;
 use crate::access::ProjectAction;
 use crate::moves::Moves;
 use larder_core::{Node, NodeId, ProjectNumber, Result, Timestamp, existing, stop};
-use larder_drive::{Drive, MoveEvidence, RecognizedFile};
+use larder_drive::{ConfirmedMove, Drive, MoveEvidence, RecognizedFile};
 use larder_store::catalog::{Author, entries};
 use std::collections::HashMap;
 
@@ -23,8 +23,9 @@ pub(super) struct Route {
     pub(super) mover: Author,
     pub(super) from: ProjectNumber,
     pub(super) to: ProjectNumber,
-    /// True if the history must stay, because someone can read the copies but not the sources.
-    pub(super) adds_readers: bool,
+    /// True if the history must stay, because someone can read the copies but not the sources, or
+    /// because the copies may be other files. A deleted file has to be restorable where it was.
+    pub(super) leaves_history: bool,
 }
 
 /// The state of a search through some commits.
@@ -127,7 +128,7 @@ impl<'a> Search<'a> {
                 };
 
                 // While its history stays, the file may still turn up in a more private place.
-                let is_complete = !route.adds_readers;
+                let is_complete = !route.leaves_history;
                 self.found.entry(route).or_default().push(file);
                 if is_complete {
                     for id in [half.id, partner.id] {
@@ -183,14 +184,20 @@ impl<'a> Search<'a> {
         };
         let drives = (moves.drives.open(from)?, moves.drives.open(to)?);
         let confirmed = file.confirm((&*drives.0, &*drives.1), evidence, self.may_hash)?;
-        let Some((source, copy)) = confirmed else {
+        let Some(ConfirmedMove {
+            source,
+            copy,
+            is_edited,
+        }) = confirmed
+        else {
             return Ok(None);
         };
         let route = Route {
             mover: mover.clone(),
             from,
             to,
-            adds_readers: moves.adds_readers((from, source.parent), (to, copy.parent))?,
+            leaves_history: is_edited
+                || moves.adds_readers((from, source.parent), (to, copy.parent))?,
         };
         Ok(Some((route, file)))
     }

@@ -307,8 +307,12 @@ fn a_folder_follows_file_by_file_and_leaves_only_other_peoples_work() -> Result<
 }
 
 #[test]
-fn a_file_that_keeps_its_name_may_be_touched_or_edited_on_the_way() -> Result<()> {
-    for (content, versions) in [("xx", vec![1, 2]), ("edit", vec![1, 2, 4])] {
+fn a_touched_file_takes_its_versions_and_an_edited_one_names_their_readers() -> Result<()> {
+    for (content, left, versions, readers) in [
+        ("xx", vec![], vec![1, 2], vec![]),
+        ("yy", vec![1, 2], vec![2], vec!["vic"]),
+        ("edit", vec![1, 2], vec![4], vec!["vic"]),
+    ] {
         for (is_upload_first, pause_ns) in [(true, 50 * MINUTE_NS), (false, 20 * HOUR_NS)] {
             for (moved, path) in [("trip/letter", "letter"), ("trip", "trip/letter")] {
                 let (family, _) = with_letter()?;
@@ -325,10 +329,10 @@ fn a_file_that_keeps_its_name_may_be_touched_or_edited_on_the_way() -> Result<()
                 }
 
                 let context = format!("{content} {is_upload_first} {moved}");
-                assert_eq!(family.lengths(HOME, "trip/letter")?, NONE, "{context}");
+                assert_eq!(family.lengths(HOME, "trip/letter")?, left, "{context}");
                 assert_eq!(family.lengths(WORK, path)?, versions, "{context}");
                 assert_eq!(family.mtime(WORK, path)?, mtime, "{context}");
-                assert_eq!(family.earlier_readers(WORK, path)?, NOBODY, "{context}");
+                assert_eq!(family.earlier_readers(WORK, path)?, readers, "{context}");
             }
         }
     }
@@ -428,7 +432,7 @@ fn the_old_readers_are_named_from_the_second_half_until_the_versions_have_left()
             assert_readers(&["vic"])?;
 
             family.wait(&recognizer, MINUTE_NS);
-            let stays = matches!(case, "other writer" | "more readers");
+            let stays = case != "taken";
             assert_eq!(family.lengths(HOME, "trip/letter")?.is_empty(), !stays);
             assert_readers(&["vic"][..usize::from(stays)])?;
         }
@@ -530,26 +534,5 @@ fn the_journal_splits_large_batches_and_drops_old_ones() -> Result<()> {
     family.upload("ann", "later", b"x", mtime)?;
     family.wait(&recognizer, MINUTE_NS);
     assert_eq!(record_count(), 1);
-    Ok(())
-}
-
-#[test]
-fn the_content_before_an_edit_stays_if_it_would_expire_sooner() -> Result<()> {
-    for (content, left, readers) in [("xx", vec![], vec![]), ("edit", vec![2], vec!["vic"])] {
-        let family = Family::without_files()?;
-        family.put("ann", HOME, "letter", 2)?;
-        family.drive(WORK)?.retention().set_history_ns(DAY_NS);
-
-        let recognizer = family.services.recognize_moves();
-        family.upload("ann", "letter", content.as_bytes(), family.now())?;
-        family.remove("ann", "letter")?;
-        family.wait(&recognizer, MINUTE_NS);
-        assert_eq!(family.lengths(HOME, "letter")?, left, "{content}");
-        assert_eq!(
-            family.earlier_readers(WORK, "letter")?,
-            readers,
-            "{content}"
-        );
-    }
     Ok(())
 }
