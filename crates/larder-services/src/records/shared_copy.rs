@@ -39,8 +39,7 @@ pub(crate) struct Original {
 }
 
 impl SharedCopy {
-    /// The index of copies by the project and the document of their original. The entries of earlier
-    /// builds have only the project.
+    /// The index of copies by the project and the document of their original.
     pub(crate) const BY_ORIGINAL: u8 = 0;
 
     /// Returns the key of a copy, or the key in [`SharedCopy::BY_ORIGINAL`] for an original.
@@ -54,11 +53,6 @@ impl SharedCopy {
     /// whose originals are in the project.
     pub(crate) fn project_range(project: ProjectNumber) -> RecordRange {
         RecordRange::StartsWith(project_key(project))
-    }
-
-    /// Returns the range of the entries in [`SharedCopy::BY_ORIGINAL`] that have only the project.
-    pub(crate) fn range_without_document(project: ProjectNumber) -> RecordRange {
-        RecordRange::Exact(project_key(project))
     }
 }
 

@@ -340,20 +340,9 @@ impl SharedCopies {
         };
 
         let index = Some(SharedCopy::BY_ORIGINAL);
-        if known.unindexed.is_none() {
-            let range = SharedCopy::range_without_document(project);
-            known.unindexed = Some(self.records.all(index, &range)?);
-        }
         let range = RecordRange::Exact(SharedCopy::key_for(project, document));
-        let indexed = self.records.all::<SharedCopy>(index, &range)?;
-
-        for Versioned { record: copy, .. } in indexed.iter().chain(known.unindexed.iter().flatten())
-        {
+        for Versioned { record: copy, .. } in &self.records.all::<SharedCopy>(index, &range)? {
             stop::check()?;
-            if copy.original.as_ref().map(|original| original.document) != Some(document) {
-                continue;
-            }
-
             let drive = self.drives.open(copy.project)?;
             let catalog = drive.catalog();
             let creators = match known.creators.entry(copy.project) {
@@ -451,8 +440,6 @@ impl SharedCopies {
 pub(crate) struct CopyLinks {
     /// The result of [`creators_by_target`] for each project that has copies.
     creators: HashMap<ProjectNumber, HashMap<NodeId, Vec<String>>>,
-    /// The copies whose index entries lack the document of the original.
-    unindexed: Option<Vec<Versioned<SharedCopy>>>,
 }
 
 /// Returns the creators of those `links` that allow reading, by the target of the link.
