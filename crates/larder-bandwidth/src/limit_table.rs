@@ -371,9 +371,8 @@ impl LimitTable {
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
         table.exempts_lan = change.exempts_lan.unwrap_or(table.exempts_lan);
-        table.network_mode = change.network_mode.unwrap_or(table.network_mode);
-        if table.network_mode == ModeChoice::Paused && self.network_mode != ModeChoice::Paused {
-            table.resumed_mode = self.network_mode;
+        if let Some(mode) = change.network_mode {
+            table.set_network_mode(mode);
         }
 
         match change.account {
@@ -395,6 +394,14 @@ impl LimitTable {
 
         table.check_size()?;
         Ok(table)
+    }
+
+    /// Changes the network mode. A pause remembers the mode that it interrupts.
+    pub fn set_network_mode(&mut self, mode: ModeChoice) {
+        if mode == ModeChoice::Paused && self.network_mode != ModeChoice::Paused {
+            self.resumed_mode = self.network_mode;
+        }
+        self.network_mode = mode;
     }
 
     fn check_size(&self) -> Result<()> {

@@ -237,16 +237,21 @@ impl Timetable {
         Ok(Self { entries, text })
     }
 
-    /// Returns the lower of two limits at every minute. Keeps the spelling of a timetable that is
-    /// the lower one all week.
-    ///
-    /// # Errors
-    /// `Invalid` if the result has too many entries, or pauses for the whole week.
-    pub fn lowest(&self, other: &Self) -> Result<Self> {
-        let minutes = (0..MINUTES_PER_WEEK).map(WeekMinute);
-        let at = |table: &Self, minute| table.entries[table.index_at(minute)].1;
-        let lower = minutes.map(|minute| (minute, at(self, minute).min(at(other, minute))));
-        let lowest = Self::from_entries(lower.collect(), String::new())?;
+    /// Returns the lower of two limits at every minute, or `None` if one of them pauses at any
+    /// time of the week. Keeps the spelling of a timetable that is the lower one all week. If the
+    /// result has too many entries, each hour gets its lowest limit.
+    pub fn lowest(&self, other: &Self) -> Option<Self> {
+        let at = |table: &Self, minute| table.entries[table.index_at(WeekMinute(minute))].1;
+        let lower = |minute| at(self, minute).min(at(other, minute));
+        let in_steps_of = |step: u16| {
+            let starts = (0..MINUTES_PER_WEEK).step_by(step.into());
+            let entries = starts.filter_map(|start| {
+                let lowest = (start..start + step).map(lower).min()?;
+                Some((WeekMinute(start), lowest))
+            });
+            Self::from_entries(entries.collect(), String::new()).ok()
+        };
+        let mut lowest = in_steps_of(1)?;
 
         // `auto` has no rate, but is lower than `off`.
         let candidates = if other.is_auto() {
@@ -255,11 +260,15 @@ impl Timetable {
             [self, other]
         };
         if let Some(same) = candidates.into_iter().find(|it| it.is_equivalent(&lowest)) {
-            return Ok(same.clone());
+            return Some(same.clone());
         }
 
-        let words: Vec<String> = lowest.entries.into_iter().map(rclone_entry).collect();
-        Self::parse(&words.join(" "), Direction::Up)
+        if lowest.entries.len() > MAX_ENTRIES {
+            lowest = in_steps_of(60)?;
+        }
+        let words: Vec<String> = lowest.entries.iter().copied().map(rclone_entry).collect();
+        lowest.text = words.join(" ");
+        Some(lowest)
     }
 
     /// Returns the windows as they were written. The list is empty for a plain limit and for rclone
@@ -487,10 +496,28 @@ mod tests {
             ),
         ] {
             for (one, other) in [(one, other), (other, one)] {
-                let lowest = read(one).lowest(&read(other)).expect("it has few entries");
-                assert_eq!(lowest, read(expected));
+                assert_eq!(read(one).lowest(&read(other)), Some(read(expected)));
             }
         }
+    }
+
+    #[test]
+    fn pauses_that_add_up_to_the_whole_week_have_no_lowest_limit() {
+        let weekdays = read("0 mon-fri 00:00-24:00");
+        assert_eq!(weekdays.lowest(&read("0 sat,sun 00:00-24:00")), None);
+    }
+
+    #[test]
+    fn a_lowest_limit_with_too_many_entries_changes_by_the_hour() {
+        let every_hour = |limit, from, to| {
+            let windows = (1..24).map(|hour| format!(" {hour}:{from}-{hour}:{to}"));
+            read(&format!("{limit}{}", windows.collect::<String>()))
+        };
+        let lowest = every_hour("1MiB/s", 10, 20).lowest(&every_hour("2MiB/s", 30, 40));
+
+        let lowest = lowest.expect("neither pauses");
+        assert!(lowest.is_equivalent(&read("1MiB/s 01:00-24:00")));
+        assert_eq!(read(&lowest.to_string()), lowest);
     }
 
     #[test]

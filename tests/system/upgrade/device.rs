@@ -11,7 +11,9 @@ use crate::support::server::{PASSWORD, binary};
 use crate::support::world::snapshot_tree;
 use crate::support::{eventually, process};
 use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::settings::{LIMIT_DOWN, LIMIT_TOTAL, LIMIT_UP};
+use larder_store::catalog::record_keys::settings::{
+    LIMIT_DOWN, LIMIT_TOTAL, LIMIT_UP, NETWORK_MODE,
+};
 use larder_store::log::{LogDeps, LogSettings, LogStore};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use serde_json::Value;
@@ -306,8 +308,8 @@ fn a_folder_that_an_earlier_release_still_publishes_is_refused_until_that_ends()
     );
 }
 
-/// Stores limits in the stopped device in `data`, as `larder limit` did.
-fn store_limits(data: &Path, limits: [(&str, &str); 3]) -> larder_core::Result<()> {
+/// Stores limits in the stopped device in `data`, as `larder limit` did, and ends its pause.
+fn store_limits<const N: usize>(data: &Path, limits: [(&str, &str); N]) -> larder_core::Result<()> {
     let deps = LogDeps {
         boot_id: String::new(),
         random: larder_system::random::fill,
@@ -316,13 +318,16 @@ fn store_limits(data: &Path, limits: [(&str, &str); 3]) -> larder_core::Result<(
     };
     let store = LogStore::open(data, LogSettings::default(), &deps)?;
     let now = larder_drive::Clock::system().now();
-    let ops = limits.map(|(key, rate)| Op::SetRecord {
-        table: RawTable::Settings,
+    let set = |table, key: &str, value: Option<&str>| Op::SetRecord {
+        table,
         key: key.into(),
-        value: Some(rate.into()),
-    });
+        value: value.map(Vec::from),
+    };
+    let mut ops = Vec::from(limits.map(|(key, rate)| set(RawTable::Settings, key, Some(rate))));
+    ops.push(set(RawTable::Settings, NETWORK_MODE, None));
+    ops.push(set(RawTable::Fetches, "paused", None));
     let catalog = KvCatalog::open(store.kv(), now, (0, 0))?;
-    catalog.commit(Commit::new(now, ops.into(), Durability::Power))?;
+    catalog.commit(Commit::new(now, ops, Durability::Power))?;
     store.close()
 }
 
@@ -350,6 +355,33 @@ fn a_device_takes_the_lower_limits_of_its_published_folder() {
             let limits = machine.json(&["limit", "--data", &data_dir(machine)]);
             let rates = ["down", "up", "total"].map(|key| text(&limits[key]));
             assert_eq!(rates, ["50MiB/s", "2MiB/s", "3MiB/s"]);
+        },
+    );
+}
+
+#[test]
+fn a_device_is_paused_if_the_pauses_of_its_projects_add_up_to_the_whole_week() {
+    in_sandboxes(
+        || archives_of(&[PER_PROJECT]),
+        |archive| {
+            let mode_after_upgrade = |pauses: [&str; 2]| {
+                let fixture = Fixture::unpack(archive);
+                let machine = fixture.machine("laptop");
+                let data = PathBuf::from(data_dir(&machine));
+                let stores = names(&data).into_iter().map(|name| data.join(name));
+                let stores: Vec<_> = stores.filter(|it| it.join("superblock").exists()).collect();
+                assert!(stores.len() > 1, "{stores:?}");
+                for (store, pause) in stores.iter().zip(pauses.iter().cycle()) {
+                    store_limits(store, [(LIMIT_UP, *pause)]).expect("they are stored");
+                }
+                let limits = machine.json(&["limit", "--data", &data_dir(&machine)]);
+                text(&limits["link"]).to_owned()
+            };
+
+            let weekdays = "0 mon-fri 00:00-24:00";
+            let weekends = "0 sat,sun 00:00-24:00";
+            assert_eq!(mode_after_upgrade([weekdays, weekends]), "paused");
+            assert_ne!(mode_after_upgrade([weekdays, weekdays]), "paused");
         },
     );
 }

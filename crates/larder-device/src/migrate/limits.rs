@@ -1,26 +1,28 @@
 //! Combines the bandwidth limits that each project and each published folder once had.
 
-use larder_bandwidth::limit_table::RateLimits;
-use larder_policy::Timetable;
+use larder_bandwidth::limit_table::{LimitTable, ModeChoice, RateLimits};
 
-/// Returns limits for the whole device that exceed none of the earlier ones, because the user may
-/// have set them for a slow or expensive line.
-pub(super) fn lowest(device: RateLimits, earlier: RateLimits) -> RateLimits {
-    RateLimits {
-        down: lower(device.down, earlier.down),
-        up: lower(device.up, earlier.up),
-        total: lower(device.total, earlier.total),
-        ..device
+/// Lowers the limits of the `device` until they exceed none of the `earlier` ones, because the user
+/// may have set those for a slow or expensive line. If the pauses of both add up to the whole week,
+/// the device is paused.
+pub(super) fn lower(device: &mut LimitTable, earlier: RateLimits) {
+    let RateLimits {
+        down, up, total, ..
+    } = &mut device.global;
+    let mut is_always_paused = false;
+    for (own, earlier) in [
+        (down, earlier.down),
+        (up, earlier.up),
+        (total, earlier.total),
+    ] {
+        let Some(earlier) = earlier else { continue };
+        match own.as_ref().map(|own| own.lowest(&earlier)) {
+            None => *own = Some(earlier),
+            Some(Some(lowest)) => *own = Some(lowest),
+            Some(None) => is_always_paused = true,
+        }
     }
-}
-
-fn lower(device: Option<Timetable>, earlier: Option<Timetable>) -> Option<Timetable> {
-    let (Some(ours), Some(theirs)) = (&device, &earlier) else {
-        return device.or(earlier);
-    };
-    // For example, two pauses can add up to the whole week, in which nothing would be sent.
-    ours.lowest(theirs)
-        .inspect_err(|error| tracing::warn!(%error, "the limit {theirs} gives way to {ours}"))
-        .ok()
-        .or(device)
+    if is_always_paused {
+        device.set_network_mode(ModeChoice::Paused);
+    }
 }

@@ -128,7 +128,7 @@ impl<'a> EarlierPublication<'a> {
             // The limits come first, because an interrupted copy is finished without this function.
             let earlier = source.limits()?;
             limiter.edit(&device.drive, |table| {
-                table.global = limits::lowest(table.global.clone(), earlier);
+                limits::lower(table, earlier);
                 Ok(())
             })?;
 

@@ -9,7 +9,7 @@ use crate::known_projects::KnownProjects;
 use crate::origin_file::OriginFile;
 use crate::sent_marker;
 use crate::state_file::read_json;
-use larder_bandwidth::limit_table::LimitTable;
+use larder_bandwidth::limit_table::{LimitTable, ModeChoice};
 use larder_core::{ErrorKind, Result};
 use larder_drive::Clock;
 use larder_store::catalog::record_keys::settings;
@@ -20,6 +20,7 @@ use larder_system::actor;
 use larder_system::data_directory::{EARLIER_FOLDER, ORIGIN_FILE};
 use larder_system::paths::contains_store;
 use serde::Deserialize;
+use serde_json::json;
 use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -262,8 +263,9 @@ fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
         value,
     };
 
-    let own = LimitTable::load(device)?.global;
-    let lowest = limits::lowest(own, LimitTable::load(project)?.global).to_texts();
+    let mut table = LimitTable::load(device)?;
+    limits::lower(&mut table, LimitTable::load(project)?.global);
+    let lowest = table.global.to_texts();
     let mut ops = vec![
         set(settings::LIMIT_DOWN, lowest.down.map(String::into_bytes)),
         set(settings::LIMIT_UP, lowest.up.map(String::into_bytes)),
@@ -279,6 +281,10 @@ fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
     if is_offline || flags.is_some_and(|flags| flags.contains(&1)) {
         ops.push(set(settings::NETWORK_MODE, Some(PAUSED_MODE.to_vec())));
         ops.push(set(settings::RESUMED_MODE, mode.filter(|_| !is_offline)));
+    } else if table.network_mode == ModeChoice::Paused {
+        let resumed = json!(table.resumed_mode).to_string().into_bytes();
+        ops.push(set(settings::NETWORK_MODE, Some(PAUSED_MODE.to_vec())));
+        ops.push(set(settings::RESUMED_MODE, Some(resumed)));
     }
 
     let commit = Commit::new(Clock::system().now(), ops, Durability::Power);
