@@ -158,9 +158,7 @@ impl RemoteSession {
         )?;
         let mirror = Arc::new(mirror.with_deadline(deadline));
 
-        let projects = projects.clone();
-        let received = ReceivedChunks::new(move |ids| projects.record_received(number, ids));
-        let received = Arc::new(received);
+        let received = Arc::new(ReceivedChunks::new(projects.clone(), number));
         let write_store = CapacityStore::for_local_writes(store.clone(), device.capacity.clone());
         let fetch_store = CapacityStore::for_fetches(store.clone(), device.capacity.clone());
 
@@ -578,7 +576,6 @@ impl RemoteSession {
         }
         self.pusher.shut_down();
         self.drive.stop_fetching();
-        self.received.flush();
     }
 }
 

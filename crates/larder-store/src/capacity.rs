@@ -295,6 +295,17 @@ impl CapacityStore {
         }
     }
 
+    fn record_received(&self, ids: &[ChunkId]) -> Result<()> {
+        match self.received.as_ref().map(|received| received.add(ids)) {
+            // A local write matters more than its record, whereas a fetch can be repeated.
+            Some(Err(error)) if !self.is_for_fetches => {
+                tracing::debug!(%error, "failed to record written chunks");
+                Ok(())
+            }
+            recorded => recorded.unwrap_or(Ok(())),
+        }
+    }
+
     /// Runs `write`, which stores `len` bytes. Fetched chunks have to stay above the floor.
     fn store_chunks<T>(&self, len: u64, write: impl Fn() -> Result<T>) -> Result<T> {
         if !self.is_for_fetches {
@@ -370,10 +381,7 @@ impl ChunkStore for CapacityStore {
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         self.capacity.lru.touch(id);
         let outcome = self.store_chunks(body.len() as u64, || self.store.put(lease, id, body))?;
-
-        if let Some(received) = &self.received {
-            received.add([*id]);
-        }
+        self.record_received(&[*id])?;
         Ok(outcome)
     }
 
@@ -383,11 +391,12 @@ impl ChunkStore for CapacityStore {
         }
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
         self.store_chunks(len, || self.store.put_all(lease, chunks))?;
+        self.record_received(&Vec::from_iter(chunks.iter().map(|(id, _)| *id)))
+    }
 
-        if let Some(received) = &self.received {
-            received.add(chunks.iter().map(|(id, _)| *id));
-        }
-        Ok(())
+    fn is_foreign(&self, id: &ChunkId) -> Result<bool> {
+        let received = self.received.as_ref();
+        received.map_or(Ok(false), |received| received.is_foreign(id))
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {

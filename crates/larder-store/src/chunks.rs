@@ -204,6 +204,14 @@ pub trait ChunkStore: Send + Sync {
         Ok(())
     }
 
+    /// Returns true if a device has chunk `id` only because another of its projects has received it.
+    ///
+    /// # Errors
+    /// Index errors.
+    fn is_foreign(&self, _id: &ChunkId) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Records that this project has purged content, so that it may possess chunks that none of its
     /// files has. Does nothing in a store without projects.
     fn doubt_possession(&self, _purged: &[PurgedContent]) {}

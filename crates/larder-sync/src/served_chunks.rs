@@ -281,10 +281,8 @@ impl ServedChunks {
             return;
         };
         let start = Instant::now();
-        // Read the token first, so that a chunk that is too late for the flush leaves the list
-        // stale. A flush that writes anything therefore costs one more rebuild.
+        // Read the token first, so that a chunk that arrives meanwhile leaves the list stale.
         let change_token = self.change_token();
-        self.project.received.flush();
         let listed = self.ids();
         match &listed {
             Ok((ids, _)) => self.replace_list(ids),

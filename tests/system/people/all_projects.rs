@@ -2,6 +2,7 @@
 //! folder.
 
 mod one_drive;
+mod published;
 
 use super::team::{add_project, add_user, rename_project};
 use crate::support::http::Client;

@@ -2,7 +2,9 @@
 
 use super::hosted::ASSUMED_CHUNK_BYTES;
 use crate::cache::{CacheCounts, Caches};
-use crate::fetch::{self, Chunks, Fetcher, FileResidency, MissingChunks, PAGE_BYTES, ReadContext};
+use crate::fetch::{
+    self, Chunks, Fetcher, FileChunks, FileResidency, MissingChunks, PAGE_BYTES, ReadContext,
+};
 use crate::{HostedContents, Tree};
 use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
@@ -326,7 +328,11 @@ impl Contents {
             lease.protect(id);
         }
 
-        let mut missing = self.chunks.missing(ids)?;
+        let stored = FileChunks {
+            store: &*self.chunks,
+            is_hosted: true,
+        };
+        let mut missing = stored.missing(ids)?;
         let mut seen = HashSet::new();
         missing.retain(|id| seen.insert(*id));
         for batch in missing.chunks(STORE_BATCH_CHUNKS) {
@@ -343,6 +349,14 @@ impl Contents {
         Ok(())
     }
 
+    /// Returns the stored chunks that `file` may use.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn chunks_of(&self, file: NodeId) -> Result<FileChunks<'_>> {
+        FileChunks::of(&**self.tree.catalog(), &*self.chunks, file)
+    }
+
     /// Returns how much of `node` is stored locally. Fetches nothing.
     pub fn residency(&self, node: &Node) -> Result<FileResidency> {
         let fully_local = FileResidency {
@@ -351,7 +365,7 @@ impl Contents {
         };
         match (node.manifest_root(), self.fetcher()) {
             (Some(root), Some(fetcher)) => {
-                fetch::file_residency(&*self.chunks, root, &fetcher.unstored())
+                fetch::file_residency(self.chunks_of(node.id)?, root, &fetcher.unstored())
             }
             _ => Ok(fully_local),
         }

@@ -1,19 +1,19 @@
 //! User commands that request, pause, resume and cancel file fetches. This module only updates the
 //! requests. `records` persists them, and `planner_feed` finds and schedules the missing chunks.
 
-use super::Fetcher;
 use super::downloads::is_at_or_below;
 use super::paused_paths::PausedPaths;
 use super::records::{self, FetchRecord};
 use super::requested_files::{JobUpdate, Phase};
 use super::residency::scan;
 use super::scheduler::Scheduler;
+use super::{FetchState, Fetcher};
 use larder_core::{Error, Node, NodeId, Result};
 use larder_device_proto::SendingPause;
 use larder_policy::plan::{PlannerEvent, Priority, Urgency};
 use larder_policy::{Amount, Direction, Gate, Hold, Tick};
+use larder_store::Op;
 use larder_store::catalog::entries;
-use larder_store::{ChunkStore, Op};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -256,12 +256,12 @@ impl Fetcher {
     fn find_incomplete(&self, root: NodeId) -> Result<(FileAmounts, FetchSummary)> {
         let catalog = &*self.shared.catalog;
         let mut incomplete = IncompleteFiles::default();
-        incomplete.visit(&*self.shared.chunks, &catalog.node(root)?)?;
+        incomplete.visit(&self.shared, &catalog.node(root)?)?;
         while let Some(folder) = incomplete.unlisted_folders.pop() {
             for entry in entries(catalog, folder) {
                 let node = entry?.node;
                 if !node.draft {
-                    incomplete.visit(&*self.shared.chunks, &node)?;
+                    incomplete.visit(&self.shared, &node)?;
                 }
             }
         }
@@ -343,7 +343,7 @@ struct IncompleteFiles {
 }
 
 impl IncompleteFiles {
-    fn visit(&mut self, chunks: &dyn ChunkStore, node: &Node) -> Result<()> {
+    fn visit(&mut self, state: &FetchState, node: &Node) -> Result<()> {
         let Some(root) = node.manifest_root() else {
             if node.is_folder() {
                 self.unlisted_folders.push(node.id);
@@ -351,7 +351,7 @@ impl IncompleteFiles {
             return Ok(());
         };
 
-        let file_scan = scan(chunks, root, None)?;
+        let file_scan = scan(state.chunks_of(node.id)?, root, None)?;
         self.summary.local_bytes += file_scan.local.bytes;
         if file_scan.missing.is_empty() {
             self.summary.local_files += 1;

@@ -94,7 +94,7 @@ impl Fetcher {
             is_blocking,
             callback,
         };
-        let upcoming = shared.filter_missing(missing.upcoming);
+        let upcoming = shared.filter_missing(missing.file, missing.upcoming);
         let was_paused = !is_blocking && shared.apply_pauses(&reader);
 
         // The download may have been resumed before the lock was taken.
@@ -134,7 +134,7 @@ impl Fetcher {
     /// Fetches chunks that a reader of file `file` will probably need soon. This is a hint only.
     pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
         let shared = &*self.shared;
-        let upcoming = shared.filter_missing(upcoming);
+        let upcoming = shared.filter_missing(file, upcoming);
         if upcoming.is_empty() {
             return;
         }
@@ -215,17 +215,17 @@ impl FetchState {
         Ok(Some(process))
     }
 
-    /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list,
+    /// Returns the chunks that `file` has to fetch. If the lookup fails, returns an empty list,
     /// because the chunks are only read-ahead hints.
-    fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
+    fn filter_missing(&self, file: NodeId, mut chunks: Chunks) -> Chunks {
         if chunks.is_empty() {
             return chunks;
         }
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
-        let missing = self.chunks.missing(&ids).unwrap_or_default();
+        let missing = self.chunks_of(file).and_then(|own| own.missing(&ids));
 
         // `missing` keeps the order of `ids`, so one pass over both lists matches them up.
-        let mut missing = missing.into_iter().peekable();
+        let mut missing = missing.unwrap_or_default().into_iter().peekable();
         chunks.retain(|(id, _)| missing.next_if_eq(id).is_some());
         chunks
     }

@@ -15,8 +15,8 @@
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
 //!   `records` persists the requests. `failures` lists those that cannot proceed, and `obstacles`
 //!   tracks what holds up all of them.
-//! - `residency` determines how much of a file is local. `network_mode` stops fetches when network
-//!   use is restricted.
+//! - `residency` determines how much of a file is local, and `file_chunks` which stored chunks it may
+//!   use. `network_mode` stops fetches when network use is restricted.
 //! - `focused_sync` exchanges a file's missing chunks with peers.
 //! - `paused_paths` lists the files and folders whose transfers are paused.
 //! - `pinned_files` requests the files that rules pin to this device.
@@ -33,6 +33,7 @@ mod documents;
 mod downloads;
 mod failures;
 mod fetch_buffer;
+mod file_chunks;
 mod focused_sync;
 mod missing_chunks;
 mod network_mode;
@@ -57,6 +58,7 @@ pub(crate) use documents::FileUse;
 pub use downloads::{Download, is_at_or_below};
 pub use failures::FailedFetch;
 pub use fetch_buffer::PrefetchCounts;
+pub use file_chunks::FileChunks;
 pub(crate) use missing_chunks::MissingChunks;
 pub use obstacles::{FetchFailure, TRANSIENT_PATIENCE};
 pub use paused_paths::{Pause, PausedPaths};
@@ -74,7 +76,7 @@ use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
 use documents::Documents;
 use fetch_buffer::FetchBuffer;
-use larder_core::{Error, Result, Stop};
+use larder_core::{Error, NodeId, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
 use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
 use larder_policy::{NetworkMode, Tick};
@@ -310,6 +312,11 @@ impl FetchState {
     /// Returns true on a device, which fetches from its server. A server fetches from host devices.
     fn is_device(&self) -> bool {
         self.server.is_some()
+    }
+
+    /// Returns the stored chunks that `file` may use.
+    fn chunks_of(&self, file: NodeId) -> Result<FileChunks<'_>> {
+        FileChunks::of(&*self.catalog, &*self.chunks, file)
     }
 
     /// Returns the time in the planner's unit.

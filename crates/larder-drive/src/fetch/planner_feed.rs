@@ -89,7 +89,7 @@ impl FetchState {
         let root = node
             .manifest_root()
             .ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
-        scan(&*self.chunks, root, scanned_prefix)
+        scan(self.chunks_of(id)?, root, scanned_prefix)
     }
 
     fn offer_to_planner(

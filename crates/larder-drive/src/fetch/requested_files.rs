@@ -545,6 +545,7 @@ fn timeout_message(request: &FetchRecord) -> String {
 mod tests {
     use super::*;
     use crate::fetch::residency::scan;
+    use crate::fetch::residency::tests::unhosted;
     use larder_core::{ChunkId, Extent, ManifestRoot};
     use larder_store::memory::MemoryChunks;
 
@@ -722,7 +723,8 @@ mod tests {
             depth: 0,
             extents: vec![missing],
         };
-        let found = scan(&MemoryChunks::default(), &root, None).expect("the data is readable");
+        let found =
+            scan(unhosted(&MemoryChunks::default()), &root, None).expect("the data is readable");
         let mut requested = files(1, |_| 5);
         assert_eq!(requested.next(Tick(0)), Some((NodeId(1), None)));
         requested

@@ -4,6 +4,7 @@
 //! Manifests are read page by page, and identical pages only once. Memory use therefore stays low
 //! for very large files, and for manifests that repeat a few pages many times.
 
+use super::FileChunks;
 use bytes::Bytes;
 use larder_core::manifest::{self, EXTENT_BYTES, PAGE_EXTENTS};
 use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Result, stop};
@@ -93,7 +94,7 @@ pub(super) struct ScannedPrefix {
 /// `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled; index
 /// errors.
 pub(super) fn scan(
-    chunks: &dyn ChunkStore,
+    chunks: FileChunks<'_>,
     root: &ManifestRoot,
     scanned_prefix: Option<ScannedPrefix>,
 ) -> Result<ScanResult> {
@@ -159,7 +160,7 @@ pub(super) fn scan(
 /// # Errors
 /// Same as [`scan`].
 pub(crate) fn file_residency(
-    chunks: &dyn ChunkStore,
+    chunks: FileChunks<'_>,
     root: &ManifestRoot,
     unstored: &[ChunkId],
 ) -> Result<FileResidency> {
@@ -176,8 +177,8 @@ pub(crate) fn local_page(chunks: &dyn ChunkStore, page: &ChunkId) -> Result<Opti
     }
 }
 
-/// Returns the chunks in `extents` that the store lacks.
-fn missing_ids(chunks: &dyn ChunkStore, extents: &[Extent]) -> Result<HashSet<ChunkId>> {
+/// Returns the chunks in `extents` that the file has to fetch.
+fn missing_ids(chunks: FileChunks<'_>, extents: &[Extent]) -> Result<HashSet<ChunkId>> {
     let ids: Vec<ChunkId> = extents
         .iter()
         .map(|extent| extent.id)
@@ -246,7 +247,7 @@ impl RangeResidency {
 
 /// Scans a file's manifest for local and missing chunks.
 struct Scanner<'a> {
-    chunks: &'a dyn ChunkStore,
+    chunks: FileChunks<'a>,
     /// Chunks that have arrived but are not in the store yet.
     unstored: &'a [ChunkId],
     /// If set, the search starts at this offset and stops when `missing` is full.
@@ -262,7 +263,7 @@ struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    fn new(chunks: &'a dyn ChunkStore, unstored: &'a [ChunkId]) -> Self {
+    fn new(chunks: FileChunks<'a>, unstored: &'a [ChunkId]) -> Self {
         Self {
             chunks,
             unstored,
@@ -342,7 +343,7 @@ impl<'a> Scanner<'a> {
             return Ok(*result);
         }
         stop::check()?;
-        let result = match local_page(self.chunks, &page.id)? {
+        let result = match local_page(self.chunks.store, &page.id)? {
             Some(body) => self.scan_extents(
                 &manifest::decode_page(&body, page.len_bytes)?,
                 level - 1,
@@ -361,10 +362,15 @@ impl<'a> Scanner<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use larder_core::Manifest;
     use larder_store::memory::MemoryChunks;
+
+    pub(in crate::fetch) fn unhosted(store: &dyn ChunkStore) -> FileChunks<'_> {
+        let is_hosted = false;
+        FileChunks { store, is_hosted }
+    }
 
     /// Builds a file of `chunks` chunks. The store gets the chunks for which `local` returns true,
     /// and also the manifest pages if `pages` is true.
@@ -406,7 +412,8 @@ mod tests {
                 true,
             );
             let local = u64::from(chunks) * 3 / 10;
-            let residency = file_residency(&store, &root, &[]).expect("the data is readable");
+            let residency =
+                file_residency(unhosted(&store), &root, &[]).expect("the data is readable");
             assert_eq!(
                 residency,
                 FileResidency {
@@ -414,7 +421,7 @@ mod tests {
                     ranges
                 }
             );
-            let result = scan(&store, &root, None).expect("the data is readable");
+            let result = scan(unhosted(&store), &root, None).expect("the data is readable");
             assert_eq!(
                 (result.local.chunks, result.total.chunks),
                 (local, chunks.into())
@@ -427,7 +434,7 @@ mod tests {
     fn missing_pages_are_fetched_before_their_chunks() {
         let store = MemoryChunks::default();
         let root = file(&store, 3000, |number| number < 100, false);
-        let result = scan(&store, &root, None).expect("the data is readable");
+        let result = scan(unhosted(&store), &root, None).expect("the data is readable");
         assert!(
             result.are_pages && result.missing.len() == 3,
             "{:?}",
@@ -441,7 +448,7 @@ mod tests {
             }
         );
         assert_eq!(
-            file_residency(&store, &root, &[]).expect("the data is readable"),
+            file_residency(unhosted(&store), &root, &[]).expect("the data is readable"),
             FileResidency::default()
         );
     }
@@ -456,7 +463,8 @@ mod tests {
             (4097, MAX_CHUNKS_PER_SCAN),
             (8193, 1807),
         ] {
-            let result = scan(&store, &root, scanned_prefix).expect("the data is readable");
+            let result =
+                scan(unhosted(&store), &root, scanned_prefix).expect("the data is readable");
             assert_eq!(
                 (result.local.chunks, result.missing.len()),
                 (local, missing)
@@ -471,7 +479,7 @@ mod tests {
             scanned_prefix = result.scanned_prefix;
         }
         let other = file(&store, 9000, |_| false, true);
-        let result = scan(&store, &other, scanned_prefix).expect("the data is readable");
+        let result = scan(unhosted(&store), &other, scanned_prefix).expect("the data is readable");
         assert_eq!(
             result.local.chunks, 1,
             "different content is scanned from the start"
@@ -520,7 +528,7 @@ mod tests {
             depth: 3,
             extents: vec![page],
         };
-        let residency = file_residency(&store, &root, &[]).expect("the data is readable");
+        let residency = file_residency(unhosted(&store), &root, &[]).expect("the data is readable");
         assert_eq!(
             residency,
             FileResidency {
@@ -528,7 +536,7 @@ mod tests {
                 ranges: size_bytes / 2
             }
         );
-        let result = scan(&store, &root, None).expect("the data is readable");
+        let result = scan(unhosted(&store), &root, None).expect("the data is readable");
         assert_eq!(
             (result.local.chunks, result.missing.len()),
             (size_bytes / 2, PAGE_EXTENTS / 2)

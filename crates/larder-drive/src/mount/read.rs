@@ -9,7 +9,7 @@ use crate::drive::content::ChunkUse;
 use crate::drive::content::ZEROS;
 use crate::fetch::{ChunkBodies, ChunkPart, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
-use larder_core::{Error, NodeId, Result};
+use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_policy::documents::MAX_DOCUMENT_BYTES;
 use larder_store::Lease;
 use std::ops::Range;
@@ -365,13 +365,19 @@ impl WorkingFile {
     pub fn read_fragment(&self, fragment: Fragment, out: &mut Vec<Bytes>) -> Result<()> {
         match fragment.chunk() {
             None => out.extend(zeros(fragment.len)),
-            Some(id) => {
-                let body =
-                    self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))?;
-                out.push(slice_chunk(&body, &fragment)?);
-            }
+            Some(id) => out.push(slice_chunk(&self.read_chunk(&id)?, &fragment)?),
         }
         Ok(())
+    }
+
+    /// Returns a chunk of this file, and fetches it if necessary.
+    pub fn read_chunk(&self, id: &ChunkId) -> Result<Bytes> {
+        let contents = self.shared.drive.contents();
+        let is_withheld = self.chunks().is_withheld(id)?;
+        self.with_source_node(|node| match contents.fetcher() {
+            Some(fetcher) if is_withheld => fetcher.chunk(node, id),
+            _ => contents.chunk(node, id),
+        })
     }
 }
 
@@ -386,7 +392,13 @@ impl PartialRead {
             should_cache: !fragment.is_whole_chunk(),
         };
         let contents = self.file.shared.drive.contents();
-        if let Some(body) = contents.local_chunk(self.node, &part.chunk, usage)? {
+        let body = match contents.fetcher() {
+            Some(fetcher) if self.file.chunks().is_withheld(&part.chunk)? => {
+                fetcher.take_fetched(&part.chunk, usage.bytes)
+            }
+            _ => contents.local_chunk(self.node, &part.chunk, usage)?,
+        };
+        if let Some(body) = body {
             self.parts
                 .push(ReadPart::Bytes(slice_chunk(&body, &fragment)?));
             return Ok(());

@@ -5,7 +5,7 @@
 use super::data::layer::{BackingStore, Fragment};
 use super::working_file::{MAX_FILE_BYTES, WHOLE_FILE, WorkingFile, too_large_error};
 use super::{Allocate, FileOffset, Handle, Mount, Seek};
-use crate::fetch::ReadContext;
+use crate::fetch::{FileChunks, ReadContext};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, existing};
 use larder_device_proto::MAX_MISSING_QUERY_IDS;
@@ -106,7 +106,10 @@ impl Mount {
             let written = match part {
                 CopyPart::Bytes(bytes) => target.file.write(Some(at), &bytes).map(|len| len as u64),
                 CopyPart::Fragment(fragment) => {
-                    target.file.insert_reference(at, fragment, &on_server)
+                    let stored = source.file.chunks();
+                    target
+                        .file
+                        .insert_reference(at, fragment, stored, &on_server)
                 }
             };
             match written {
@@ -352,11 +355,12 @@ impl WorkingFile {
     /// Makes the range at `offset` reference the content of `fragment`.
     ///
     /// # Errors
-    /// `Unsupported` if the chunk is neither on this machine nor in `on_server`; `QuotaExceeded`.
+    /// `Unsupported` if the chunk is neither `stored` nor in `on_server`; `QuotaExceeded`.
     fn insert_reference(
         &self,
         offset: u64,
         fragment: Fragment,
+        stored: FileChunks<'_>,
         on_server: &HashSet<ChunkId>,
     ) -> Result<u64> {
         if fragment.backing != BackingStore::Hole {
@@ -369,10 +373,9 @@ impl WorkingFile {
         if let BackingStore::Chunk { id, .. } = fragment.backing {
             // Lease before the lookup, so that a chunk found to be present stays present.
             self.lease(&mut data).protect(&id);
-            let drive = &self.shared.drive;
-            if drive.contents().fetcher().is_some()
+            if self.shared.drive.contents().fetcher().is_some()
                 && !on_server.contains(&id)
-                && !drive.chunks().missing(&[id])?.is_empty()
+                && !stored.missing(&[id])?.is_empty()
             {
                 return Err(Error::unsupported(
                     "copy: the content is not on this machine",

@@ -12,7 +12,7 @@ use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
 use crate::drive::quota::OpenFileGrowth;
 use crate::drive::temp_file::StagingDir;
-use crate::fetch::{FileReads, FileUse, ReadContext};
+use crate::fetch::{FileChunks, FileReads, FileUse, ReadContext};
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{
     ChunkId, Error, ErrorKind, ManifestEntry, MemoryBudget, Node, NodeId, Result, chunker, existing,
@@ -105,6 +105,9 @@ pub(super) struct WorkingFile {
     pub unlinked_locally: AtomicBool,
     /// On a device, set while the content has to be fetched whole before it may be changed.
     pub must_fetch: AtomicBool,
+    /// On a device, set once this open file has had device-hosted content, which it may keep after
+    /// the node has changed.
+    was_hosted: AtomicBool,
     /// The separate file that receives the changes after the content was replaced, once that file
     /// exists.
     pub separate_file: Mutex<Option<NodeId>>,
@@ -159,7 +162,7 @@ impl WorkingFile {
             manifest_memory,
         );
 
-        Self {
+        let file = Self {
             id: node.id,
             data: Mutex::new(data),
             block_chunked: Condvar::new(),
@@ -171,6 +174,7 @@ impl WorkingFile {
             replaced: AtomicBool::new(false),
             unlinked_locally: AtomicBool::new(false),
             must_fetch: AtomicBool::new(false),
+            was_hosted: AtomicBool::new(false),
             separate_file: Mutex::default(),
             separate_file_guard: Mutex::default(),
             growth: OpenFileGrowth::new(shared.drive.quota().clone()),
@@ -189,6 +193,23 @@ impl WorkingFile {
             slicing: Mutex::default(),
             pin: Mutex::new(pin),
             shared,
+        };
+        file.note_hosted_content();
+        file
+    }
+
+    /// Records whether a device hosts the node's content, which this file has just adopted.
+    fn note_hosted_content(&self) {
+        let chunks = self.shared.drive.contents().chunks_of(self.id);
+        let is_hosted = chunks.map_or(true, |chunks| chunks.is_hosted);
+        self.was_hosted.fetch_or(is_hosted, Ordering::AcqRel);
+    }
+
+    /// Returns the stored chunks that this file may use.
+    pub fn chunks(&self) -> FileChunks<'_> {
+        FileChunks {
+            store: self.shared.drive.chunks(),
+            is_hosted: self.was_hosted.load(Ordering::Acquire),
         }
     }
 
@@ -293,6 +314,7 @@ impl WorkingFile {
             return Ok(());
         }
         if let Some(root) = new_root {
+            self.note_hosted_content();
             data.rebase(root.clone());
         }
         self.live.lock().reset_to(node);
@@ -538,9 +560,7 @@ impl WorkingFile {
             return Ok(false);
         };
         let size = data.size;
-        let body = unlocked(data, || {
-            self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))
-        });
+        let body = unlocked(data, || self.read_chunk(&id));
 
         let is_unchanged =
             data.stream.is_none() && data.size == size && data.last_chunk() == Some(last);

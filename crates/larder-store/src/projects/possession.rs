@@ -318,7 +318,7 @@ impl<C: ChunkStore> Possession<C> {
 
     /// Returns the lowest-numbered project with a key for chunk `id`, which is `home` if `home` has
     /// one.
-    fn first_possessor(&self, id: &ChunkId) -> Result<Option<ProjectNumber>> {
+    pub(super) fn first_possessor(&self, id: &ChunkId) -> Result<Option<ProjectNumber>> {
         let found = self.kv.scan(&key_prefix(id), None, 1)?;
         let Some((key, _)) = found.first() else {
             return Ok(None);

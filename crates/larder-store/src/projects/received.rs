@@ -1,33 +1,27 @@
 //! Tracks which chunks of a device's cache each project has received.
 //!
-//! All projects read the whole cache, but a project may pass on to its peers only the chunks that
-//! it has fetched or written itself. Its catalog proves nothing, because a member can list any
-//! chunk in a device-hosted file. See `docs/decisions/0174-chunk-possession.md`.
+//! A member can list any chunk in a device-hosted file, so a project's catalog proves nothing. A
+//! project therefore passes on to its peers only the chunks that it has fetched or written itself,
+//! and its hosted files use no others. See `docs/decisions/0174-chunk-possession.md`.
 
-use larder_core::{ChunkId, Result};
-use parking_lot::Mutex;
-use std::sync::OnceLock;
+use super::Projects;
+use crate::log::LogStore;
+use larder_core::{ChunkId, ProjectNumber, Result};
+use std::sync::{Arc, OnceLock};
 
-/// The number of chunks that are recorded in one write.
-const BATCH_CHUNKS: usize = 1024;
-
-/// Stores that a project possesses some chunks.
-type Record = Box<dyn Fn(&[ChunkId]) -> Result<()> + Send + Sync>;
-
-/// Records the chunks that one project receives, in batches. A batch that is lost in a crash or on
-/// a full disk only means that peers get those chunks from the server.
+/// The chunks that one project of a device has received.
 pub struct ReceivedChunks {
-    record: Record,
-    pending: Mutex<Vec<ChunkId>>,
+    projects: Arc<Projects<LogStore>>,
+    project: ProjectNumber,
     on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl ReceivedChunks {
-    /// Creates a tracker that passes each batch to `record`.
-    pub fn new(record: impl Fn(&[ChunkId]) -> Result<()> + Send + Sync + 'static) -> Self {
+    /// Tracks the chunks of `project`.
+    pub fn new(projects: Arc<Projects<LogStore>>, project: ProjectNumber) -> Self {
         Self {
-            record: Box::new(record),
-            pending: Mutex::default(),
+            projects,
+            project,
             on_added: OnceLock::new(),
         }
     }
@@ -37,26 +31,19 @@ impl ReceivedChunks {
         self.on_added.get_or_init(|| listener);
     }
 
-    /// Adds chunks whose bytes the project has just stored.
-    pub(crate) fn add(&self, ids: impl IntoIterator<Item = ChunkId>) {
-        let mut pending = self.pending.lock();
-        pending.extend(ids);
-        let is_full = pending.len() >= BATCH_CHUNKS;
-        drop(pending);
-
-        if is_full {
-            self.flush();
-        }
+    /// Records chunks whose bytes the project has just stored.
+    pub(crate) fn add(&self, ids: &[ChunkId]) -> Result<()> {
+        self.projects.record_received(self.project, ids)?;
         if let Some(listener) = self.on_added.get() {
             listener();
         }
+        Ok(())
     }
 
-    /// Records the chunks that were added since the last call.
-    pub fn flush(&self) {
-        let ids = std::mem::take(&mut *self.pending.lock());
-        if let Err(error) = (self.record)(&ids) {
-            tracing::debug!(%error, "failed to record received chunks");
-        }
+    /// Returns true if only other projects have received chunk `id`. A chunk without any record is
+    /// not foreign, because 0.1.0 lost its latest records in a crash.
+    pub(crate) fn is_foreign(&self, id: &ChunkId) -> Result<bool> {
+        let possession = &self.projects.possession;
+        Ok(!possession.possesses(self.project, id)? && possession.first_possessor(id)?.is_some())
     }
 }

@@ -37,6 +37,12 @@ impl Mark {
         }
     }
 
+    /// Sets this mark on `copy` if `original` has it.
+    pub(super) fn copy(self, txn: &mut Txn<'_>, original: NodeId, copy: NodeId) -> Result<()> {
+        let record = txn.record(RawTable::Removals, &self.key(original))?;
+        self.set(txn, copy, record.is_some())
+    }
+
     fn key(self, node: NodeId) -> Vec<u8> {
         [&keys::node_record(node)[..], &[self as u8]].concat()
     }

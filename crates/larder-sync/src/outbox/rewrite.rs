@@ -5,8 +5,8 @@ use super::outdated::Item;
 use super::queue::QueueState;
 use super::takeover::{self, Successor, Takeover};
 use super::{
-    conflicts, databases, dirty, file_removal, keys, known_entries, queue, server_state, times,
-    versions,
+    Mark, conflicts, databases, dirty, file_removal, keys, known_entries, queue, server_state,
+    times, versions,
 };
 use larder_core::{
     Error, Location, ManifestRoot, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
@@ -87,6 +87,7 @@ impl Rewrite {
             append_follow_up(txn, step)?;
         }
         for (original, copy) in takeover.iter().flat_map(|takeover| &takeover.copies) {
+            Mark::Hosted.copy(txn, *original, *copy)?;
             take_over_queued(txn, number, &mut steps, *original, *copy)?;
         }
 
@@ -106,6 +107,7 @@ impl Rewrite {
             drop_queued_moves(txn, number, file)?;
         }
         for redirect in redirected {
+            Mark::Hosted.copy(txn, redirect.from, redirect.to)?;
             redirect_queued(txn, number, redirect)?;
         }
         for record in records {

@@ -404,7 +404,7 @@ impl ChunkUploader {
         let mut bytes = 0;
         for chunk in wanted {
             let id = &chunk.id;
-            let body = match self.drive.chunks().get(id) {
+            let body = match self.drive.contents().chunks_of(chunk.file)?.get(id) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     let description =
                         format!("chunk {id} is neither on this device nor on the server");

@@ -23,6 +23,7 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, PushRejection,
 };
+use larder_drive::fetch::FileChunks;
 use larder_policy::push::PushEvent;
 use larder_store::Lease;
 use larder_store::catalog::{OutboxStep, entries};
@@ -189,11 +190,13 @@ impl ChunkUploader {
                 files.push(*node);
             }
             files.extend_from_slice(sources);
+            let file = step.subject().unwrap_or(NodeId::ROOT);
+            let stored = self.drive.contents().chunks_of(file)?;
             let Some(manifest_root) = step.manifest_root_mut() else {
                 continue;
             };
 
-            let salvaged = self.without_lost(&files, manifest_root, lease)?;
+            let salvaged = self.without_lost(stored, &files, manifest_root, lease)?;
             lost_bytes += manifest_root.allocated_bytes - salvaged.allocated_bytes;
             *manifest_root = salvaged;
         }
@@ -204,6 +207,7 @@ impl ChunkUploader {
     /// server has. `files` are the files on the server that may contain them.
     fn without_lost(
         &self,
+        stored: FileChunks<'_>,
         files: &[NodeId],
         manifest_root: &ManifestRoot,
         lease: &Lease,
@@ -229,7 +233,7 @@ impl ChunkUploader {
 
             // A lost page also ends the batch, because extents must be pushed in file order.
             if pending_extents.len() == MAX_MISSING_QUERY_IDS || next.is_none() || is_lost_page {
-                let lost_chunks = self.lost_chunks(files, &pending_extents, lease)?;
+                let lost_chunks = self.lost_chunks(stored, files, &pending_extents, lease)?;
                 for LocatedExtent { extent, .. } in pending_extents.drain(..) {
                     let id = if lost_chunks.contains(&extent.id) {
                         ChunkId::HOLE
@@ -286,6 +290,7 @@ impl ChunkUploader {
     /// downloaded, because they have to be uploaded to the project.
     fn lost_chunks(
         &self,
+        stored: FileChunks<'_>,
         files: &[NodeId],
         pending_extents: &[LocatedExtent],
         lease: &Lease,
@@ -297,7 +302,7 @@ impl ChunkUploader {
             if id.is_hole() {
                 continue;
             }
-            match store.get(&id) {
+            match stored.get(&id) {
                 Ok(_) => {}
                 Err(error) if is_absent(error.kind()) => unreadable.push(id),
                 Err(error) => return Err(error),

@@ -9,15 +9,18 @@ use larder_store::ChunkStore;
 use larder_store::log::LogSettings;
 use larder_store::projects::ReceivedChunks;
 use larder_sync::{ServedChunks, ServedProject};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
-fn serve(jobs: &Maintenance, received: ReceivedChunks) -> ServedChunks {
+fn serve(jobs: &Maintenance) -> ServedChunks {
     let project = ServedProject {
         id: "home".to_owned(),
         number: ProjectNumber::HOME,
         catalog: jobs.catalog.clone(),
         drive: jobs.drive.clone(),
-        received: Arc::new(received),
+        received: Arc::new(ReceivedChunks::new(
+            jobs.projects.clone(),
+            ProjectNumber::HOME,
+        )),
     };
     ServedChunks::new(jobs, project, Default::default(), |bytes| bytes.fill(7))
 }
@@ -28,7 +31,7 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
     for is_sweeping in [false, true] {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let jobs = open_mirror(folder.path(), LogSettings::default(), None);
-        let served = serve(&jobs, ReceivedChunks::new(|_| Ok(())));
+        let served = serve(&jobs);
         let id = ChunkId::from_body(b"fetched");
         let is_advertised = || {
             if served.is_refresh_due(0) {
@@ -64,26 +67,4 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
         assert!(is_advertised(), "is_sweeping: {is_sweeping}");
         assert!(served.is_settled(), "an idle project needs no timer");
     }
-}
-
-#[test]
-fn a_chunk_that_arrives_while_others_are_recorded_causes_another_rebuild() {
-    let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let jobs = open_mirror(folder.path(), LogSettings::default(), None);
-    let store = jobs.store.clone();
-    let arrival = Once::new();
-    let received = ReceivedChunks::new(move |_| {
-        arrival.call_once(|| {
-            let stored = store.put(&store.lease(), &ChunkId::from_body(b"late"), b"late");
-            stored.expect("the chunk is stored");
-        });
-        Ok(())
-    });
-    let served = serve(&jobs, received);
-
-    served.refresh();
-    assert!(served.is_refresh_due(0), "the chunk is never recorded");
-
-    served.refresh();
-    assert!(!served.is_refresh_due(0), "an idle device keeps rebuilding");
 }
