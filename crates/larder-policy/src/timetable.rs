@@ -237,8 +237,8 @@ impl Timetable {
         Ok(Self { entries, text })
     }
 
-    /// Returns the lower of two limits at every minute, or `None` if one of them pauses at any
-    /// time of the week. Keeps the spelling of a timetable that is the lower one all week. If the
+    /// Returns the lower of two limits at every minute, or `None` if their pauses add up to the
+    /// whole week. Keeps the spelling of a timetable that is the lower one all week. If the
     /// result has too many entries, each hour gets its lowest limit.
     pub fn lowest(&self, other: &Self) -> Option<Self> {
         let at = |table: &Self, minute| table.entries[table.index_at(WeekMinute(minute))].1;

@@ -264,7 +264,12 @@ fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
     };
 
     let mut table = LimitTable::load(device)?;
-    limits::lower(&mut table, LimitTable::load(project)?.global);
+    let earlier = LimitTable::load(project)?;
+    let has_mode = setting(device, settings::NETWORK_MODE)?.is_some();
+    if !has_mode {
+        table.network_mode = earlier.network_mode;
+    }
+    limits::lower(&mut table, earlier.global);
     let lowest = table.global.to_texts();
     let mut ops = vec![
         set(settings::LIMIT_DOWN, lowest.down.map(String::into_bytes)),
@@ -273,7 +278,7 @@ fn inherit_limits(project: &KvCatalog, device: &KvCatalog) -> Result<()> {
     ];
 
     let mode = setting(project, settings::NETWORK_MODE)?;
-    if setting(device, settings::NETWORK_MODE)?.is_none() {
+    if !has_mode {
         ops.push(set(settings::NETWORK_MODE, mode.clone()));
     }
     let is_offline = mode.as_deref() == Some(br#""offline""#);
