@@ -20,6 +20,7 @@ use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, Worker, fetch};
 use larder_policy::NetworkMode;
 use larder_rest_proto::PinState;
+use larder_store::log::LogStore;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::evictor::FreeTarget;
@@ -76,7 +77,7 @@ pub struct RemoteSession {
     /// The mirror as applications see it.
     pub drive: Arc<Drive>,
     catalog: Arc<KvCatalog>,
-    received: Arc<ReceivedChunks>,
+    received: Arc<ReceivedChunks<LogStore>>,
     /// This device's name on the server.
     pub device: String,
     /// The login with which the project was opened.

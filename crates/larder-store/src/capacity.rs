@@ -262,7 +262,7 @@ pub struct CapacityStore {
     store: Arc<LogStore>,
     capacity: Arc<Capacity>,
     is_for_fetches: bool,
-    received: Option<Arc<ReceivedChunks>>,
+    received: Option<Arc<ReceivedChunks<LogStore>>>,
 }
 
 impl CapacityStore {
@@ -288,7 +288,7 @@ impl CapacityStore {
     }
 
     /// Reports every chunk that is stored through this store to `received`.
-    pub fn reporting_to(self, received: Arc<ReceivedChunks>) -> Self {
+    pub fn reporting_to(self, received: Arc<ReceivedChunks<LogStore>>) -> Self {
         Self {
             received: Some(received),
             ..self
@@ -296,14 +296,8 @@ impl CapacityStore {
     }
 
     fn record_received(&self, ids: &[ChunkId]) -> Result<()> {
-        match self.received.as_ref().map(|received| received.add(ids)) {
-            // A local write matters more than its record, whereas a fetch can be repeated.
-            Some(Err(error)) if !self.is_for_fetches => {
-                tracing::debug!(%error, "failed to record written chunks");
-                Ok(())
-            }
-            recorded => recorded.unwrap_or(Ok(())),
-        }
+        let received = self.received.as_ref();
+        received.map_or(Ok(()), |received| received.add(ids))
     }
 
     /// Runs `write`, which stores `len` bytes. Fetched chunks have to stay above the floor.

@@ -38,7 +38,7 @@ pub struct ServedProject {
     /// The project's drive.
     pub drive: Arc<Drive>,
     /// Tracks the chunks that `drive` stores.
-    pub received: Arc<ReceivedChunks>,
+    pub received: Arc<ReceivedChunks<LogStore>>,
 }
 
 /// The chunks that this device serves to its peers in one project.

@@ -171,6 +171,19 @@ impl Contents {
         Ok(chunk)
     }
 
+    /// Like [`Contents::chunk`], but fetches the chunk if `stored` withholds it.
+    pub(crate) fn chunk_from(
+        &self,
+        stored: FileChunks<'_>,
+        file: NodeId,
+        id: &ChunkId,
+    ) -> Result<Bytes> {
+        match self.fetcher() {
+            Some(fetcher) if stored.is_withheld(id)? => fetcher.chunk(file, id),
+            _ => self.chunk(file, id),
+        }
+    }
+
     /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it.
     /// Reading it from the store would be slower, and it may not have been stored yet.
     fn take_fetched(&self, id: &ChunkId) -> Option<Bytes> {

@@ -133,7 +133,9 @@ impl FileReader {
             return Ok(Bytes::new());
         };
         self.charge_read(located.extent)?;
-        let load_chunk = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
+        let (contents, file) = (self.drive.contents(), self.node.id);
+        let stored = contents.chunks_of(file)?;
+        let load_chunk = |id: &ChunkId, _| contents.chunk_from(stored, file, id).map(Some);
         Ok(read_extent(located, offset, max_bytes as u64, load_chunk)?.unwrap_or_default())
     }
 

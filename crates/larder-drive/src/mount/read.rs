@@ -373,11 +373,7 @@ impl WorkingFile {
     /// Returns a chunk of this file, and fetches it if necessary.
     pub fn read_chunk(&self, id: &ChunkId) -> Result<Bytes> {
         let contents = self.shared.drive.contents();
-        let is_withheld = self.chunks().is_withheld(id)?;
-        self.with_source_node(|node| match contents.fetcher() {
-            Some(fetcher) if is_withheld => fetcher.chunk(node, id),
-            _ => contents.chunk(node, id),
-        })
+        self.with_source_node(|node| contents.chunk_from(self.chunks(), node, id))
     }
 }
 

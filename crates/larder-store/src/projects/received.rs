@@ -5,20 +5,20 @@
 //! and its hosted files use no others. See `docs/decisions/0174-chunk-possession.md`.
 
 use super::Projects;
-use crate::log::LogStore;
+use crate::chunks::ChunkStore;
 use larder_core::{ChunkId, ProjectNumber, Result};
 use std::sync::{Arc, OnceLock};
 
 /// The chunks that one project of a device has received.
-pub struct ReceivedChunks {
-    projects: Arc<Projects<LogStore>>,
+pub struct ReceivedChunks<C> {
+    projects: Arc<Projects<C>>,
     project: ProjectNumber,
     on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
-impl ReceivedChunks {
+impl<C: ChunkStore + 'static> ReceivedChunks<C> {
     /// Tracks the chunks of `project`.
-    pub fn new(projects: Arc<Projects<LogStore>>, project: ProjectNumber) -> Self {
+    pub fn new(projects: Arc<Projects<C>>, project: ProjectNumber) -> Self {
         Self {
             projects,
             project,

@@ -319,6 +319,13 @@ impl ChunkUploader {
         let missing = self.origin.missing(&unreadable)?;
         let mut keep = |id: &ChunkId, body: Bytes| store.put(lease, id, &body).map(drop);
         let lost = self.fetch_from_files(files, missing, &mut keep)?;
+
+        // A chunk that a published file may not use yet is on this disk, so it is not lost.
+        if lost.iter().any(|id| store.get(id).is_ok()) {
+            return Err(Error::unavailable(
+                "part of it has to come from the device that has published it",
+            ));
+        }
         Ok(lost.into_iter().collect())
     }
 
