@@ -9,7 +9,8 @@ use crate::folders::{Folder, FolderMode};
 use larder_core::{DrivePath, Result, existing};
 use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::join;
-use larder_sync::folder::find_unsent;
+use larder_sync::folder::{MovedItems, find_unsent};
+use std::path::Path;
 
 pub use larder_sync::folder::UnsentAt;
 
@@ -64,9 +65,46 @@ pub fn find_in_pair(
     let Some(part) = covered_part(&remote, path) else {
         return Ok(UnsentAt::Nothing);
     };
+    find_unsent(&pair.data, &pair.local, &part, syncs_deletions(pair))
+}
 
-    let sync_deletions = PairRecord::read(&pair.data).is_none_or(|record| !record.keeps_deleted);
-    find_unsent(&pair.data, &pair.local, &part, sync_deletions)
+fn syncs_deletions(pair: &SyncPair) -> bool {
+    PairRecord::read(&pair.data).is_none_or(|record| !record.keeps_deleted)
+}
+
+/// Returns the pair of another project from which something has been moved to `path` or below it,
+/// if that pair has yet to send the deletion. `login` and `project` are IDs, and `local` is where
+/// the item at `path` may be on this machine.
+///
+/// # Errors
+/// Errors from reading the state of the pairs.
+pub fn find_move_from_pair<'a>(
+    pairs: &'a [SyncPair],
+    login: &str,
+    (project, path): (&str, &DrivePath),
+    local: &Path,
+) -> Result<Option<&'a SyncPair>> {
+    let mut items = MovedItems::default();
+    items.add_file(local);
+    let mut sources = Vec::new();
+    for pair in pairs {
+        match pair.destination(login)? {
+            Some((synced, remote)) if synced == project => {
+                if let Some(part) = covered_part(&remote, path) {
+                    items.add_synced(&pair.data, &part)?;
+                }
+            }
+            Some(_) if syncs_deletions(pair) => sources.push(pair),
+            _ => {}
+        }
+    }
+
+    for pair in sources {
+        if items.have_left(&pair.data, &pair.local)? {
+            return Ok(Some(pair));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the name of a project from which this device has moved something to `path`, above it or

@@ -3,24 +3,35 @@
 use super::api_server::{ApiObject, ApiServer};
 use super::{format_expiry, unsent};
 use crate::context::CliContext;
+use crate::escape;
 use crate::named_path::NamedPath;
 use crate::output::{Fields, count};
-use larder_core::Result;
+use crate::project_path::ProjectPath;
 use larder_core::percent::encoded;
+use larder_core::{ErrorCode, Result};
 use larder_rest_proto::{Invite, Member, Reach, ReachingShare, Readers};
 use larder_system::time::to_local;
 
-/// Prints the members, open invitations and share links that reach a file or folder of `project`.
+/// Prints the members, open invitations and share links that reach a file or folder.
 ///
 /// # Errors
 /// Errors from [`unsent::send_moves`] and from the request.
 pub(super) fn show(
     context: &CliContext,
     server: &ApiServer,
-    project: &str,
+    target: &ProjectPath,
     named: NamedPath<'_>,
 ) -> Result<()> {
+    let project = &target.project;
     unsent::send_moves(context, server, project, named)?;
+    let argument = named.argument.to_string_lossy();
+    match unsent::send_changes(context, server, &argument, target) {
+        Err(error) if error.code() == ErrorCode::Unsent => eprintln!(
+            "larder: {} has unsent changes, so this answer is for what the server has there",
+            escape::line(&argument)
+        ),
+        sent => sent?,
+    }
 
     let project_path = server.project_api_path(project)?;
     let request = format!("{project_path}/readers?path={}", encoded(named.path));

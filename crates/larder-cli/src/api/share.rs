@@ -19,6 +19,10 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+/// What `share list PATH` prints if it finds nothing.
+const NO_LINKS_AT_PATH: &str = "No share links lead there. `larder share readers` also finds links to items \
+    inside it, and to shared copies.\n";
+
 /// Share files with a link that works without an account
 #[derive(Args, Debug)]
 pub struct ShareArgs {
@@ -155,7 +159,7 @@ impl ShareArgs {
                 show_own(context, server, &shares_path, path.named())?;
             }
             ShareCommand::Readers { .. } => {
-                readers::show(context, &server, &target.project, path.named())?;
+                readers::show(context, &server, target, path.named())?;
             }
             ShareCommand::Remove { id, .. } => {
                 server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
@@ -334,7 +338,10 @@ fn list(context: &CliContext, option: &ServerOption, path: Option<&Path>) -> Res
     let rows: Vec<_> = named
         .zip(shares.into_iter().map(|share| share.entry))
         .collect();
-    context.show(&listed, |_: Value| format_shares(&rows))
+    context.show(&listed, |_: Value| match path {
+        Some(_) if rows.is_empty() => NO_LINKS_AT_PATH.to_owned(),
+        _ => format_shares(&rows),
+    })
 }
 
 fn format_created(

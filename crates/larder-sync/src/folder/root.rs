@@ -645,6 +645,12 @@ pub(super) fn hide_from_git(folder: &OwnedFd) -> io::Result<()> {
     std::fs::File::from(file).write_all(b"*\n")
 }
 
+/// Returns true for the name of a synced folder's marker or trash. No command sends those, because
+/// the trash holds files that their owner believes to be deleted.
+pub fn is_sync_state(name: &[u8]) -> bool {
+    name == MARKER_DIR.as_bytes() || name == TRASH.as_bytes()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

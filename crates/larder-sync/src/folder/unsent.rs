@@ -3,14 +3,18 @@
 //! Only deletions, renames and edits count. A new file does not, because a link that lacks it shows
 //! nothing that the user has taken away, and a long upload must not block every link.
 
+use super::entry::{EntryStat, is_known_id};
 use super::journal::{Journal, has_journal};
 use super::pair::check_marker;
 use super::root::LocalRoot;
 use super::scanner::Presence;
-use larder_core::Result;
-use larder_policy::folder_sync::LocalMark;
+use larder_core::{Result, Timestamp};
 use larder_policy::folder_sync::path::below;
+use larder_policy::folder_sync::{ChangeToken, ItemId, LocalMark};
+use rustix::fs::CWD;
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// What a device has yet to send at or below a path. Later variants matter more.
@@ -47,13 +51,9 @@ pub fn find_unsent(
         return Ok(UnsentAt::NewItem);
     }
     let journal = Journal::snapshot(data_dir)?;
-    let unused_trash_name = String::new();
-    let Ok(root) = LocalRoot::open(local, unused_trash_name, journal.aliases().clone()) else {
+    let Some(root) = open_root(&journal, local) else {
         return Ok(UnsentAt::Nothing);
     };
-    if check_marker(&journal, &root).is_err() {
-        return Ok(UnsentAt::Nothing);
-    }
 
     let synced = journal.common_states();
     let top = synced.get_key_value(path);
@@ -71,4 +71,77 @@ pub fn find_unsent(
         }
     }
     Ok(UnsentAt::Nothing)
+}
+
+/// Opens a synced folder, unless its disk is missing.
+fn open_root(journal: &Journal, local: &Path) -> Option<LocalRoot> {
+    let unused_trash_name = String::new();
+    let root = LocalRoot::open(local, unused_trash_name, journal.aliases().clone()).ok()?;
+    check_marker(journal, &root).is_ok().then_some(root)
+}
+
+/// Local files that may have been moved out of a synced folder.
+#[derive(Default)]
+pub struct MovedItems {
+    ids: HashSet<ItemId>,
+    /// Sizes and modification times, which a move to another disk keeps.
+    contents: HashSet<(u64, Timestamp)>,
+}
+
+impl MovedItems {
+    /// Adds the file at `path`, if there is one.
+    pub fn add_file(&mut self, path: &Path) {
+        if let Ok(stat) = EntryStat::read_at(CWD, path.as_os_str().as_bytes()) {
+            self.add(&stat.change_token);
+        }
+    }
+
+    /// Adds the synced items at and below `path` in the folder whose journal is in `data_dir`.
+    ///
+    /// # Errors
+    /// Errors from reading the journal.
+    pub fn add_synced(&mut self, data_dir: &Path, path: &[u8]) -> Result<()> {
+        if has_journal(data_dir) {
+            let journal = Journal::snapshot(data_dir)?;
+            let synced = journal.common_states();
+            let inside = synced.range(below(path)).map(|(_, base)| base);
+            for base in synced.get(path).into_iter().chain(inside) {
+                self.add(&base.local);
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, token: &ChangeToken) {
+        if is_known_id(token.id) {
+            self.ids.insert(token.id);
+        }
+        if token.size_bytes > 0 {
+            self.contents.insert((token.size_bytes, token.mtime));
+        }
+    }
+
+    /// Returns true if one of the items has left the synced folder `local`, whose journal is in
+    /// `data_dir`, and the server has not been told.
+    ///
+    /// # Errors
+    /// Errors from reading the journal.
+    pub fn have_left(&self, data_dir: &Path, local: &Path) -> Result<bool> {
+        if !has_journal(data_dir) || (self.ids.is_empty() && self.contents.is_empty()) {
+            return Ok(false);
+        }
+        let journal = Journal::snapshot(data_dir)?;
+        let Some(root) = open_root(&journal, local) else {
+            return Ok(false);
+        };
+
+        Ok(journal.common_states().iter().any(|(path, base)| {
+            let token = &base.local;
+            let is_listed = self.ids.contains(&token.id)
+                || self.contents.contains(&(token.size_bytes, token.mtime));
+            is_listed
+                && base.local_mark != Some(LocalMark::KeptOnServer)
+                && Presence::of(&root, path, token) == Presence::Gone
+        }))
+    }
 }
