@@ -3,10 +3,10 @@
 use super::{DAV, Device, TIMEOUT_SECS};
 use crate::server::shares::share;
 use crate::support::disk::text;
-use crate::support::eventually;
 use crate::support::http::Client;
-use crate::support::server::{Server, TestEnv};
+use crate::support::server::{PASSWORD, Server, TestEnv};
 use crate::support::world::{publish, publish_with};
+use crate::support::{eventually, process};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -607,4 +607,61 @@ fn a_queued_file_that_is_ignored_before_a_restart_is_never_sent() {
         let history = server.client().send("GET", &url, &[], b"");
         assert_eq!(history.expect("the server responds").status, 404);
     }
+}
+
+#[test]
+fn a_copy_of_a_synced_folder_leaves_out_its_trash() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.write("kept", "kept");
+    device.write("gone", "gone");
+    device.sync(&[]);
+    server
+        .client()
+        .ok("DELETE", &format!("{DAV}/gone"), &[], b"");
+    device.sync(&[]);
+    assert!(device.path(".larder-trash").exists());
+
+    let folder = device.env.path("folder");
+    let url = format!("http://{}", server.address());
+    let copy = [
+        "copy",
+        "--server",
+        &url,
+        "--no-ignore",
+        text(&folder),
+        "home/",
+    ];
+    device.env.run(&copy, TIMEOUT_SECS).ok();
+    let names = ["kept", ".larder-trash", ".larder-sync"];
+    let copied = names.map(|name| exists(&server, &format!("/dav/home/folder/{name}")));
+    assert_eq!(copied, [true, false, false]);
+}
+
+#[test]
+fn an_ignored_file_gets_a_link_only_while_the_server_has_the_same_version() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.write("cv", "skills, salary");
+    device.sync(&["--keep"]);
+    let push = || device.env.run(&["push", "--wait"], TIMEOUT_SECS).ok();
+    push();
+    device.write(".larderignore", "cv");
+    push();
+
+    let cv = device.path("cv");
+    let share = || {
+        process::start(&mut device.env.command(&["share", "add", text(&cv)]))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS)
+    };
+    share().ok();
+    device.write("cv", "skills");
+    let refusal = share();
+    assert!(
+        refusal.code() != 0 && refusal.stderr.contains("is not synced"),
+        "{refusal}"
+    );
 }

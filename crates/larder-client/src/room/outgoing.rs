@@ -5,7 +5,7 @@ use super::layout::Layout;
 use crate::transfer::listed_path;
 use larder_core::{Error, ErrorKind, Name, Result};
 use larder_rest_proto::{MAX_ROOM_FILES, RoomFile};
-use larder_sync::folder::OwnFiles;
+use larder_sync::folder::{OwnFiles, is_sync_state};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -253,6 +253,7 @@ impl Listing {
         for entry in entries {
             let metadata = entry.metadata().map_err(|e| path_error(&entry.path(), e))?;
             match entry.file_name().to_str() {
+                Some(name) if is_sync_state(name.as_bytes()) => {}
                 _ if own_files.contains(&entry.path()) => {
                     self.skipped.push((entry.path(), "used by Larder itself"))
                 }

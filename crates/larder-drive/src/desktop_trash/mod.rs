@@ -407,11 +407,14 @@ fn scan(
 }
 
 /// Returns a view of `drive` without any trash folder, for a single request. Such folders come
-/// with the copy of a whole disk, and hold files that their owner believes to be deleted.
+/// with the copy of a whole disk or of a synced folder, and hold files that their owner believes to
+/// be deleted.
 pub fn hide_in(drive: &Drive) -> Arc<Drive> {
     static RULES: LazyLock<Arc<Placements>> = LazyLock::new(|| {
         // The brackets make these patterns wildcards, which match at any depth.
-        let text = "exclude .Tras[h]\nexclude .Trashe[s]\nexclude .Trash-[0-9]*\n".to_owned();
+        let text = "exclude .Tras[h]\nexclude .Trashe[s]\nexclude .Trash-[0-9]*\n\
+                    exclude .larder-tras[h]\n"
+            .to_owned();
         Arc::new(Placements::fixed(RulesRecord {
             text,
             ..RulesRecord::default()

@@ -200,6 +200,7 @@ fn the_view_for_links_has_no_trash_at_any_depth() {
             "d/",
             "d/.Trash/",
             "d/.Trashes/",
+            "d/.larder-trash/",
             "d/.Trash-x",
             "d/Trash",
         ],

@@ -9,14 +9,13 @@
 
 use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
 use super::entry::{EntryStat, xattrs};
-use super::ignore_files::is_ignore_file;
 use super::originals::{self, Original};
 use super::own_files::OwnFiles;
 use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::uplink::Uplink;
-use super::upload_filter::{UploadFilter, ignore_file_error};
+use super::upload_filter::{UploadFilter, check_name};
 use super::upload_record::CopiedFolders;
 use super::writer::{FOLDER_MODE, ServerWriter, confirmation_step, node_name};
 use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
@@ -259,10 +258,10 @@ impl<'a> Upload<'a> {
                     absolute: join(&absolute, name),
                     parent_mount: Some(stat.mount_id),
                 };
-                if is_ignore_file(name) {
-                    // The file keeps a move from emptying its folder.
+                if let Err(error) = check_name(name) {
+                    // The item keeps a move from emptying its folder.
                     if is_move {
-                        (deps.on_event)(UploadEvent::Skipped(&entry.shown, ignore_file_error()));
+                        (deps.on_event)(UploadEvent::Skipped(&entry.shown, error));
                     }
                 } else if filter.excludes(&entry.absolute) {
                     (deps.on_event)(UploadEvent::Ignored(&entry.shown));

@@ -4,7 +4,7 @@
 //! Paths are absolute, and the root is the root directory.
 
 use super::ignore_files::{IGNORE_FILE, IgnoreFiles, is_ignore_file};
-use super::root::LocalRoot;
+use super::root::{LocalRoot, is_sync_state};
 use larder_core::{Error, Result};
 use larder_policy::folder_sync::path::{ancestors, name};
 use larder_policy::folder_sync::{ItemId, TreePath};
@@ -77,9 +77,7 @@ impl<'a> UploadFilter<'a> {
     /// # Errors
     /// `Invalid` if the source or a folder above it is excluded. Errors from [`Self::enter`].
     pub(super) fn check_source(&mut self, path: &[u8]) -> Result<()> {
-        if is_ignore_file(name(path)) {
-            return Err(ignore_file_error());
-        }
+        check_name(name(path))?;
         if self.ignore_files.is_none() {
             return Ok(());
         }
@@ -136,9 +134,18 @@ impl<'a> UploadFilter<'a> {
     }
 }
 
-/// Returns the reason why an ignore file is not uploaded.
-pub(super) fn ignore_file_error() -> Error {
-    Error::invalid("ignore files never leave their machine")
+/// Checks that an item with this name may be uploaded at all.
+///
+/// # Errors
+/// `Invalid` for an ignore file, and for the marker and the trash of a synced folder.
+pub(super) fn check_name(name: &[u8]) -> Result<()> {
+    if is_ignore_file(name) {
+        return Err(Error::invalid("ignore files never leave their machine"));
+    }
+    if is_sync_state(name) {
+        return Err(Error::invalid("it is used by Larder itself"));
+    }
+    Ok(())
 }
 
 fn in_root(path: &[u8]) -> &[u8] {
