@@ -549,11 +549,12 @@ fn left_history_problem(session: &RemoteSession) -> Option<DeviceProblem> {
     let (node, readers) = session.mirror().left_history()?;
     let path = session.drive.path_of(node).ok()?.to_string();
     let summary = format!(
-        "{path} was moved here, but {} can still read earlier versions in the old project",
+        "{path} was moved here, but its earlier versions stayed in the old project, which {} can read",
         readers.join(", ")
     );
     let next_step = "The versions stay there until its history expires. To remove them sooner, ask \
-                     an owner of that project to purge them from its deleted files.";
+                     an owner of that project to purge them from its deleted files. `larder share \
+                     readers` shows whether they are gone.";
     Some(DeviceProblem::new(DeviceProblemCode::HistoryStayed, summary, next_step).about(&path))
 }
 

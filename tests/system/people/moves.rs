@@ -694,7 +694,7 @@ fn a_mount_says_who_can_still_read_the_versions_that_have_stayed() {
     household.put("home/map", "west");
 
     laptop.mv("home/plan", "private/plan");
-    let notice = "plan was moved here, but ben can still read earlier versions";
+    let notice = "plan was moved here, but its earlier versions stayed in the old project, which ben can read";
     assert!(status().contains(notice), "{}", status());
     for path in ["private/plan", "private"] {
         let readers = laptop
