@@ -69,7 +69,7 @@ class Backup:
 
     def value(self, name):
         data = self.read(name)
-        if data[0] not in (1, 2, 3, 4):
+        if data[0] not in (1, 2, 3, 4, 5):
             sys.exit(f"{name} has format version {data[0]}: use a newer version of this script")
         return Postcard(zstandard.ZstdDecompressor().decompressobj().decompress(data[1:]))
 

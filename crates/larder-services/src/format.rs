@@ -10,8 +10,8 @@ use larder_store::catalog::RecordTable;
 /// records.
 const FORMAT_GUARD: &str = "format";
 /// The format of the records. Format 1 had no guard, and kept users and devices in raw tables.
-/// Formats 3 to 5 only add optional fields and keys, but some of them restrict access.
-const CURRENT_FORMAT: u64 = 5;
+/// Formats 3 to 6 only add optional fields and keys, but some of them restrict access.
+const CURRENT_FORMAT: u64 = 6;
 
 /// Checks that no newer release has written the records in `home`, the catalog of the home project.
 /// Such records may restrict access in ways that this release would ignore. Only reads.

@@ -208,3 +208,60 @@ fn a_webdav_move_says_who_can_still_read_earlier_versions() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn the_readers_of_a_moved_file_are_not_listed_while_its_deletion_is_unsent() {
+    let env = TestEnv::new();
+    let server = env.start();
+    add_user(&env, "ben");
+    let laptop = TestEnv::new();
+    laptop.log_in(server.address());
+    let [home, private] = ["home", "private"].map(|name| laptop.path(&format!("synced-{name}")));
+    let run = |arguments: &[&str]| laptop.run(arguments, TIMEOUT_SECS);
+    write_versions(&home, &["trip/letter", "other"], || {
+        run(&["sync", text(&home), "home"]).ok();
+    });
+    fs::create_dir(&private).expect("the folder is created");
+    mv(&home.join("trip"), &private);
+    run(&["sync", "--keep", text(&private), "private"]).ok();
+    run(&["push", "--wait"]).ok();
+
+    let letter = private.join("trip/letter");
+    for path in [&letter, &private] {
+        let refusal = run(&["share", "readers", text(path)]);
+        let is_refused = refusal.stderr.contains("can still read what was moved");
+        assert!(refusal.code() != 0 && is_refused, "{refusal}");
+    }
+
+    run(&["sync", text(&home), "home"]).ok();
+    assert!(eventually(|| {
+        let readers = run(&["share", "readers", text(&letter)]).ok();
+        readers.stdout.contains("Only members")
+    }));
+    server.stop();
+}
+
+#[test]
+fn a_move_into_a_published_folder_names_the_readers_of_the_versions_that_stay() {
+    let env = TestEnv::new();
+    let server = env.start();
+    add_user(&env, "ben");
+    create_private_project(&server);
+    let laptop = TestEnv::new();
+    laptop.log_in(server.address());
+    let [home, disk] = ["synced", "disk"].map(|name| laptop.path(name));
+    let run = |arguments: &[&str]| laptop.run(arguments, TIMEOUT_SECS).ok();
+    let sync = || drop(run(&["sync", text(&home), "home"]));
+    write_versions(&home, &["letter", "other"], sync);
+    fs::create_dir(&disk).expect("the folder is created");
+    mv(&home.join("letter"), &disk);
+    sync();
+    run(&["publish", text(&disk), "private/disk"]);
+    run(&["push", "--wait"]);
+
+    let mut admin = server.client();
+    assert_eq!(earlier_readers(&mut admin, "disk/letter"), json!(["ben"]));
+    let deleted = admin.ok("GET", "/api/projects/home/trash", &[], b"").json();
+    assert_eq!(deleted["items"][0]["name"], "letter");
+    server.stop();
+}

@@ -7,9 +7,12 @@ use larder_drive::ReturningFile;
 use larder_store::Op;
 use larder_store::catalog::{RecordRange, RecordTable};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The start of all keys and index keys. The records share their table with the guards.
 const KEY_PREFIX: &[u8] = b"hidden-upload/";
+/// The maximum number of [`HiddenUpload::former_inboxes`].
+const MAX_FORMER_INBOXES: usize = 100;
 
 /// A guest's file that no user has agreed to reveal yet. The record is in the catalog of the file's
 /// project, so that one commit adds both.
@@ -21,6 +24,9 @@ pub(crate) struct HiddenUpload {
     /// `None` if a link already showed that folder, or if the file has left the folder's project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inbox: Option<NodeId>,
+    /// The folders that were the inbox until a restore brought the file back to another one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    former_inboxes: BTreeSet<NodeId>,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub(crate) unknown_fields: UnknownFields,
@@ -34,6 +40,7 @@ impl HiddenUpload {
         Self {
             document,
             inbox,
+            former_inboxes: BTreeSet::new(),
             unknown_fields: UnknownFields::new(),
         }
     }
@@ -77,18 +84,21 @@ impl Records {
     /// The file is withheld only if it was in the inbox at that time. For example, a restore copies
     /// an inbox that has moved away, and the copy becomes the inbox of the files in it.
     pub(crate) fn hide_returning_ops(&self, upload: &HiddenUpload, file: ReturningFile) -> Vec<Op> {
-        let was_withheld = upload
-            .inbox
-            .is_some_and(|inbox| file.former_folder.is_none_or(|former| former == inbox));
-        let returned = HiddenUpload {
+        let mut returned = HiddenUpload {
             document: file.document,
-            inbox: if was_withheld {
-                Some(file.folder)
-            } else {
-                upload.inbox
-            },
             ..upload.clone()
         };
+        let was_inbox =
+            |folder| upload.inbox == Some(folder) || upload.former_inboxes.contains(&folder);
+        if let Some(inbox) = upload.inbox
+            && inbox != file.folder
+            && file.former_folder.is_none_or(was_inbox)
+        {
+            returned.inbox = Some(file.folder);
+            if returned.former_inboxes.len() < MAX_FORMER_INBOXES {
+                returned.former_inboxes.insert(inbox);
+            }
+        }
 
         if returned == *upload {
             return Vec::new();

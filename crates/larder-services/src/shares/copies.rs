@@ -392,10 +392,18 @@ impl SharedCopies {
         source: ProjectFile<'_>,
         moved: ProjectFile<'_>,
     ) -> Result<()> {
-        match (self.find(source)?, self.find(moved)?) {
-            (Some(copy), None) => self.tie(moved, copy.original),
-            _ => Ok(()),
+        let (Some(copy), None) = (self.find(source)?, self.find(moved)?) else {
+            return Ok(());
+        };
+
+        // The upload of the original and the deletion of its copy also look like a move.
+        let (project, file) = moved;
+        let document = documents::tracked_id(self.drives.open(project)?.catalog(), file.id)?;
+        let is_moved = |it: &Original| (it.project, Some(it.document)) == (project, document);
+        if copy.original.as_ref().is_some_and(is_moved) {
+            return Ok(());
         }
+        self.tie(moved, copy.original)
     }
 
     /// Removes the records of all copies in a project.

@@ -101,6 +101,19 @@ impl ShareLinks {
         Ok(Some(folder))
     }
 
+    /// Returns true if this or another link shows the files that guests add to `link`'s folder now.
+    ///
+    /// # Errors
+    /// Store errors.
+    pub fn shows_uploads(&self, link: &ShareLink) -> Result<bool> {
+        if !link.kind.allows_upload() {
+            return Ok(false);
+        }
+        let drive = self.drives.open(link.project)?;
+        let folder = link.current_node(drive.catalog())?;
+        Ok(self.inbox(link.project, &drive, folder)?.is_none())
+    }
+
     /// Keeps uploads hidden when they move to the project `to`, where `find_copy` finds the
     /// counterpart of a node. The records in `from` stay, because the move can be undone.
     pub(super) fn move_hidden_uploads(
@@ -125,33 +138,60 @@ impl ShareLinks {
         Ok(())
     }
 
+    /// Returns true if `file` is a guest's upload that no user has revealed.
+    pub(crate) fn is_hidden_upload(&self, project: ProjectNumber, file: &Node) -> Result<bool> {
+        Ok(self.hidden_upload(project, file)?.is_some())
+    }
+
+    fn hidden_upload(&self, project: ProjectNumber, file: &Node) -> Result<Option<HiddenUpload>> {
+        let catalog = self.drives.open(project)?.shared_catalog();
+        self.records.with_catalog(catalog).hidden_upload(file)
+    }
+
     /// Keeps `source` hidden, if it is an upload, now that a client has moved it by uploading `copy`
     /// and deleting it. Does nothing if the copy is marked already.
     pub(super) fn hide_reuploaded(
         &self,
-        (from, source): (&Drive, &Node),
-        (to, copy): (&Drive, &Node),
+        (from, source): (ProjectNumber, &Node),
+        (to, copy): (ProjectNumber, &Node),
     ) -> Result<()> {
-        let find = |drive: &Drive, file: &Node| {
-            let records = self.records.with_catalog(drive.shared_catalog());
-            records.hidden_upload(file)
-        };
-        let (Some(upload), None) = (find(from, source)?, find(to, copy)?) else {
+        let (Some(upload), None) = (
+            self.hidden_upload(from, source)?,
+            self.hidden_upload(to, copy)?,
+        ) else {
             return Ok(());
         };
+        let (old_drive, new_drive) = (self.drives.open(from)?, self.drives.open(to)?);
 
         let mut inbox = None;
-        if upload.inbox == Some(source.parent) && copy.parent != NodeId::ROOT {
+        if upload.inbox == Some(source.parent)
+            && copy.parent != NodeId::ROOT
+            && !self.has_own_link(to, copy.parent)?
+        {
             // No client says whether it has moved the file or its whole folder. A moved folder has
-            // kept its name, or else the old folder is gone and the new one is newer than the file.
-            let old = from.catalog().node(source.parent)?;
-            let new = to.catalog().node(copy.parent)?;
-            let is_renamed = new.btime >= source.btime && !is_in_tree(from.catalog(), old.id)?;
+            // kept its name. In another project, it may also be newer than the file, if the old
+            // folder is gone. Within a project, that is rather a member's selection of the files.
+            let old = old_drive.catalog().node(source.parent)?;
+            let new = new_drive.catalog().node(copy.parent)?;
+            let is_renamed = from != to
+                && new.btime >= source.btime
+                && !is_in_tree(old_drive.catalog(), old.id)?;
             if old.name == new.name || is_renamed {
                 inbox = Some(new.id);
             }
         }
-        self.hide_upload(to, copy.id, inbox)
+        self.hide_upload(&new_drive, copy.id, inbox)
+    }
+
+    /// Returns true if a member has shared the very `folder`, rather than a folder above it.
+    fn has_own_link(&self, project: ProjectNumber, folder: NodeId) -> Result<bool> {
+        let drive = self.drives.open(project)?;
+        for link in self.active_in(project)? {
+            if link.kind.allows_read() && link.current_node(drive.catalog())? == folder {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Marks what a project's upload-only links received before uploads had records. That includes

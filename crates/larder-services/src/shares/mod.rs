@@ -466,8 +466,10 @@ impl ShareLinks {
             return Ok(());
         };
 
-        self.copies.follow_reupload((from, &source), (to, &copy))?;
-        self.hide_reuploaded((&*old, &source), (&*new, &copy))
+        if from != to {
+            self.copies.follow_reupload((from, &source), (to, &copy))?;
+        }
+        self.hide_reuploaded((from, &source), (to, &copy))
     }
 
     /// Moves the links that `follows` accepts to the project `to`, if `find_copy` returns a copy of

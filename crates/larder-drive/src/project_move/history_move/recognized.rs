@@ -46,8 +46,9 @@ pub struct ConfirmedMove {
     pub source: Node,
     /// The new file.
     pub copy: Node,
-    /// True if their contents differ. The two may then be unrelated files with the same name.
-    pub is_edited: bool,
+    /// True if the history must stay. Files whose contents differ may be unrelated, and a copy that
+    /// only a device hosts is no safe place for it.
+    pub leaves_history: bool,
 }
 
 impl RecognizedFile {
@@ -88,7 +89,6 @@ impl RecognizedFile {
             || is_in_tree(from.catalog(), source.id)?
             || from.history().is_superseded(source.id)?
             || !is_in_tree(to.catalog(), copy.id)?
-            || to.hosted().is_hosted_only(&copy)?
         {
             return Ok(None);
         }
@@ -104,10 +104,11 @@ impl RecognizedFile {
         {
             return Ok(None);
         }
+        let leaves_history = is_edited || to.hosted().is_hosted_only(&copy)?;
         Ok(Some(ConfirmedMove {
             source,
             copy,
-            is_edited,
+            leaves_history,
         }))
     }
 

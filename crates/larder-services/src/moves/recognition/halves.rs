@@ -52,6 +52,8 @@ pub(super) struct Half {
     /// The last ctime that the file had in the tree.
     pub(super) ctime: Timestamp,
     pub(super) fingerprints: Fingerprints,
+    /// True for a guest's deleted upload, whose record also follows a move within its project.
+    pub(super) is_hidden_upload: bool,
 }
 
 /// A set of halves.
@@ -143,8 +145,14 @@ impl Halves {
     }
 
     /// Returns the halves with this fingerprint that could be the partner of `half`: those of the
-    /// other side, in other projects, that have not waited for too long.
-    pub(super) fn partners(&self, half: Half, fingerprint: u64) -> impl Iterator<Item = Half> {
+    /// other side that have not waited for too long. Those in the same project come last, and
+    /// count only for a hidden upload. No more than `limit` of them are read.
+    pub(super) fn partners(
+        &self,
+        half: Half,
+        fingerprint: u64,
+        limit: usize,
+    ) -> impl Iterator<Item = Half> {
         let side = match half.id.side {
             Side::Deletion => Side::Upload,
             Side::Upload => Side::Deletion,
@@ -161,10 +169,16 @@ impl Halves {
 
         let own = half.id.project.0;
         let before = self.by_fingerprint.range(start(0)..start(own));
+        let within = self.by_fingerprint.range(start(own)..start(own + 1));
         let after = self.by_fingerprint.range(start(own + 1)..);
+        let is_hidden_upload = move |id| half.is_hidden_upload || self.by_id[id].is_hidden_upload;
+        let within = within
+            .take(limit)
+            .filter(move |(_, id)| is_hidden_upload(id));
         before
             .chain(after)
             .take_while(move |(key, id)| *key == fingerprint && id.side == side)
+            .chain(within)
             .map(|(_, id)| self.by_id[id])
             .filter(move |other| half.at.0.abs_diff(other.at.0) <= side.wait_ns())
     }

@@ -3,7 +3,8 @@
 //! For example, Anna syncs `~/Home` with `home` and `~/Private` with `private`, and moves a letter
 //! from one folder to the other. The server sees a deletion and an upload, in either order. Each of
 //! these `halves` waits in memory until `search` finds the other, and then the letter takes its
-//! history along. After a restart, the `journal` brings the halves back.
+//! history along. After a restart, the `journal` brings the halves back. A guest's upload is also
+//! followed between two synced folders of one project.
 //!
 //! A commit only queues the IDs of its nodes. Everything else happens in the background.
 
@@ -243,7 +244,8 @@ impl MoveRecognizer {
         }
 
         let mut sources = BTreeSet::new();
-        for (route, files) in search.found.iter().filter(|(route, _)| route.to == project) {
+        let arrives = |route: &Route| route.to == project && route.from != project;
+        for (route, files) in search.found.iter().filter(|(route, _)| arrives(route)) {
             let drive = drives.open(project)?;
             for file in files {
                 if existing(is_within(drive.catalog(), file.copy, node))? == Some(true) {
@@ -268,13 +270,18 @@ impl MoveRecognizer {
             ..Actor::new(Frontend::Api, 0, 0, user)
         };
 
-        let mut copies = HashMap::new();
+        // Unlike the versions, these follow even if a link shows the destination.
         for file in files {
-            // Unlike the versions, these follow even if a link shows the destination.
             moves
                 .shares
                 .carry_restrictions_to((route.from, file.source), (route.to, file.copy))?;
+        }
+        if route.from == route.to {
+            return to.drive.commits().wait_durable();
+        }
 
+        let mut copies = HashMap::new();
+        for file in files {
             let top = file.folders((from.drive, to.drive))?.pop();
             let (source, copy) = top.unwrap_or((file.source, file.copy));
             copies.insert(source, copy);

@@ -25,6 +25,7 @@ pub(super) struct Route {
     pub(super) to: ProjectNumber,
     /// True if the history must stay, because someone can read the copies but not the sources, or
     /// because the copies may be other files. A deleted file has to be restorable where it was.
+    /// Within one project, only the record of a hidden upload follows.
     pub(super) leaves_history: bool,
 }
 
@@ -112,6 +113,8 @@ impl<'a> Search<'a> {
             at: commit.at,
             ctime,
             fingerprints,
+            is_hidden_upload: side == Side::Deletion
+                && self.moves.shares.is_hidden_upload(commit.project, node)?,
         };
 
         for (evidence, fingerprint, limit) in [
@@ -146,9 +149,9 @@ impl<'a> Search<'a> {
     fn partners(&self, half: Half, fingerprint: u64, limit: usize) -> Vec<Half> {
         let HalfChanges { added, paired } = &self.changes;
         self.waiting
-            .partners(half, fingerprint)
+            .partners(half, fingerprint, limit)
             .filter(|partner| !paired.contains(&partner.id))
-            .chain(added.partners(half, fingerprint))
+            .chain(added.partners(half, fingerprint, limit))
             .take(limit)
             .collect()
     }
@@ -187,7 +190,7 @@ impl<'a> Search<'a> {
         let Some(ConfirmedMove {
             source,
             copy,
-            is_edited,
+            leaves_history,
         }) = confirmed
         else {
             return Ok(None);
@@ -196,7 +199,8 @@ impl<'a> Search<'a> {
             mover: mover.clone(),
             from,
             to,
-            leaves_history: is_edited
+            leaves_history: leaves_history
+                || from == to
                 || moves.adds_readers((from, source.parent), (to, copy.parent))?,
         };
         Ok(Some((route, file)))

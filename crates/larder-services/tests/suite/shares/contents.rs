@@ -101,7 +101,8 @@ impl Office {
 
     /// Creates the file `copy` as a shared copy of `original`.
     fn tie(&self, original: &str, copy: &str) -> Result<()> {
-        self.put(copy, self.node(original)?.size_bytes(), None)?;
+        let model = self.node(original)?;
+        self.put(copy, model.size_bytes(), Some(model.mtime))?;
         let (from, to) = (self.open(original)?.0.number, self.open(copy)?.0.number);
         let copies = self.services.shares().copies();
         copies.adopt((to, &self.node(copy)?), Some((from, &self.node(original)?)))
@@ -224,7 +225,11 @@ fn an_upload_stays_hidden_when_a_device_moves_its_folder_by_copying_it() -> Resu
         ("save home/d/inbox/scan; mount-mv home/d work/e/d => work/e/d/inbox/scan", false),
         ("sync-mv home/d work/e/d; recognize => work/e/d/inbox/scan", false),
         ("sync-mv home/d/inbox work/e/in; recognize => work/e/in/scan", false),
+        ("share home/e; sync-mv home/d/inbox home/e/inbox; recognize => home/e/inbox/scan", false),
         // A member has picked the file, or it is the member's own.
+        ("share home/e; sync-mv home/d/inbox home/e/album; recognize => home/e/album/scan", true),
+        ("mkdir work/album; share work/album; sync-mv home/d/inbox/scan work/album/scan; rm home/d/inbox; recognize => work/album/scan", true),
+        ("share home/e; sync-mv home/d/inbox/scan home/e/scan; recognize => home/e/scan", true),
         ("mount-mv home/d/inbox/scan work/e/scan; recognize => work/e/scan", true),
         ("sync-mv home/d/inbox/scan work/e/scan; rm home/d/inbox; recognize => work/e/scan", true),
         ("mv home/d/inbox/scan home/d/scan; mount-mv home/d work/e/d; recognize => work/e/d/scan", true),
@@ -235,15 +240,16 @@ fn an_upload_stays_hidden_when_a_device_moves_its_folder_by_copying_it() -> Resu
 
 #[test]
 fn a_new_link_asks_about_an_upload_that_a_device_has_moved_by_copying_it() -> Result<()> {
-    for script in [
-        "mount-mv home/d/inbox/scan work/e/scan",
-        "sync-mv home/d/inbox/scan work/e/scan; recognize",
+    for (script, folder) in [
+        ("mount-mv home/d/inbox/scan work/e/scan", "work/e"),
+        ("sync-mv home/d/inbox/scan work/e/scan; recognize", "work/e"),
+        ("sync-mv home/d/inbox/scan home/e/scan; recognize", "home/e"),
     ] {
         let mut office = Office::new()?;
         office.run("receive home/d/inbox/scan")?;
         office.run(script)?;
 
-        let refusal = office.create_link("work/e", ShareKind::Read);
+        let refusal = office.create_link(folder, ShareKind::Read);
         let code = refusal.expect_err("the link is refused").code();
         assert_eq!(code, ErrorCode::UploadsWouldBeReadable, "{script}");
     }
@@ -260,6 +266,8 @@ fn an_upload_that_is_restored_to_its_inbox_stays_hidden_through_saves() -> Resul
         "note-time; save home/d/inbox/scan; mv home/d/inbox home/inbox; rm home/inbox/scan",
         "save home/d/inbox/scan; note-time; save home/d/inbox/scan; mv home/d/inbox home/inbox",
         "note-time; rm home/d/inbox",
+        "note-time; mv home/d/inbox home/inbox; rm home/inbox/scan; restore home/d; rm home/d/inbox/scan; \
+         mv home/d/inbox home/second",
     ] {
         let setup = format!("receive home/d/inbox/scan; {before}; share home/d; restore home/d");
         let mut office = Office::new()?;
@@ -317,6 +325,20 @@ fn a_shared_copy_stays_tied_through_restores_and_moves_by_copying() -> Result<()
 
         office.run("rm home/photo")?;
         assert!(!office.shows(copy)?, "{script}");
+    }
+    Ok(())
+}
+
+#[test]
+fn deleting_a_shared_copy_does_not_tie_its_original() -> Result<()> {
+    for copy in ["work/e/copy", "home/d/copy"] {
+        let mut office = Office::new()?;
+        office.run(&format!(
+            "put home/e/photo; tie home/e/photo {copy}; rm {copy}; recognize"
+        ))?;
+        office.put("home/e/photo", 9, None)?;
+        office.run("share home/e")?;
+        assert!(office.shows("home/e/photo")?, "{copy}");
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The format of the objects. Earlier versions have the same layout, but hold older records.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 /// The Zstandard compression level. See [`crate::log::codec`].
 const ZSTD_LEVEL: i32 = 1;
 
