@@ -46,6 +46,8 @@ pub(crate) struct GuestLink {
     downloads: Option<u64>,
     /// True if the link accepts uploads, and has not reached its limits.
     accepts_uploads: bool,
+    /// True if this or another link shows the files that guests upload.
+    shows_uploads: bool,
 }
 
 /// Describes the caller's link.
@@ -71,6 +73,7 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
         entry,
         downloads: link.downloads_left,
         accepts_uploads: target.upload_bytes_left > 0,
+        shows_uploads: call.services.shares().shows_uploads(link)?,
     }))
 }
 

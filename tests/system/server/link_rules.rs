@@ -588,3 +588,38 @@ fn links_end_with_a_device_that_is_removed_from_elsewhere() {
     );
     server.stop();
 }
+
+#[test]
+fn an_upload_page_says_if_another_link_shows_its_folder() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let link = create(&server, &json!({ "path": "d/inbox", "kind": "upload" }));
+    let token = text(&link, "token");
+    let claims = || {
+        let page = get(&server, &format!("/s/{token}/"), &[]).text();
+        let described = get(&server, &format!("/api/guest/{token}"), &[]).json();
+        (
+            page.contains("other people can see what you add"),
+            described["shows_uploads"].as_bool(),
+        )
+    };
+
+    assert_eq!(claims(), (false, Some(false)));
+    share(&env, &["home/d"]);
+    assert_eq!(claims(), (true, Some(true)));
+    server.stop();
+}
+
+#[test]
+fn a_download_without_the_page_counts_as_opening_the_link() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let link = create(&server, &json!({ "path": "d/inbox" }));
+    assert_eq!(own_links(&server)[0]["opened"], 0);
+
+    assert!(serves(&server, &link) && serves(&server, &link));
+    let listed = &own_links(&server)[0];
+    assert_eq!(listed["opened"], 1);
+    assert!(listed["last_opened_at"].is_string());
+    server.stop();
+}

@@ -3737,6 +3737,8 @@ export interface components {
             expires?: string | null;
             /** @description The name of the shared file or folder. */
             name: string;
+            /** @description True if this or another link shows the files that guests upload. */
+            shows_uploads: boolean;
         };
         /** @description What a successor has taken over from a user who leaves. */
         Handover: {

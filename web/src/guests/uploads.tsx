@@ -46,7 +46,7 @@ export function UploadPage(props: { link: GuestLink }) {
           <button class="btn cta" onClick={addFiles}>
             {texts().add}
           </button>
-          <p class="small muted">{texts().privacy}</p>
+          <p class="small muted">{props.link.shows_uploads ? texts().shown : texts().privacy}</p>
         </div>
         <GuestUploads link={props.link} />
       </WidePage>

@@ -1012,6 +1012,7 @@ export const features: FeatureTexts = {
       title: (folder) => `Dateien zu ${folder} hinzufügen`,
       asks: (who) => `${who} bittet dich um Dateien`,
       privacy: "Andere mit diesem Link sehen nicht, was du hinzufügst.",
+      shown: "Ein anderer Link zeigt diesen Ordner. Andere können also sehen, was du hinzufügst.",
       drop: "Ziehe Dateien hierher",
       add: "Dateien hinzufügen",
       arrived: "Angekommen",

@@ -1008,6 +1008,7 @@ export const features = {
       title: (folder: string) => `Add files to ${folder}`,
       asks: (who: string) => `${who} asks you for files`,
       privacy: "Other people with this link cannot see what you add.",
+      shown: "Another link shows this folder, so other people can see what you add.",
       drop: "Drop files here",
       add: "Add files",
       arrived: "Arrived",

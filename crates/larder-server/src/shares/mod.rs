@@ -200,7 +200,7 @@ impl Shares {
         let is_upload = !is_permitted_read && link.kind.allows_upload();
 
         let queue = self.service.queue(&link.id);
-        let (share_target, sender) = {
+        let (share_target, sender, shows_uploads) = {
             let services = self.auth.services().clone();
             let link = link.clone();
             let open = move || {
@@ -210,7 +210,9 @@ impl Shares {
                     services.shares().open(&link)?
                 };
                 let sender = services.accounts().display_name(&link.creator)?;
-                Ok::<_, Error>((target, sender))
+                let is_form = is_upload && is_read;
+                let shows_uploads = is_form && services.shares().shows_uploads(&link)?;
+                Ok::<_, Error>((target, sender, shows_uploads))
             };
             queue.call(open).await?
         };
@@ -232,11 +234,16 @@ impl Shares {
 
         let account_check = self.account_check(&link);
         connection.access.depend_on(account_check.clone());
-        if is_visit(&request) {
+        if request.method() != Method::HEAD {
             let services = self.auth.services().clone();
             let link = link.clone();
+            let is_visit = is_visit(&request);
             let record_visit = move || {
-                services.shares().record_visit(&link, client.address);
+                if is_visit {
+                    services.shares().record_visit(&link, client.address);
+                } else {
+                    services.shares().record_use(&link);
+                }
                 Ok::<_, Error>(())
             };
             queue.call(record_visit).await?;
@@ -286,7 +293,7 @@ impl Shares {
             &self.service,
             request,
             shared,
-            kind,
+            (kind, shows_uploads),
             Arc::new(publish),
             meter,
         )

@@ -27,7 +27,7 @@ pub(crate) async fn response(
     service: &ShareService,
     request: Request<RequestBody>,
     shared: SharedNode,
-    kind: ShareKind,
+    (kind, shows_uploads): (ShareKind, bool),
     publisher: FilePublisher,
     meter: UploadMeter,
 ) -> Result<Response> {
@@ -39,7 +39,7 @@ pub(crate) async fn response(
                 .uri
                 .query()
                 .and_then(|query| query.strip_prefix(ADDED_PARAM)?.parse().ok());
-            return Ok(render(&shared.name, added));
+            return Ok(render(&shared.name, shows_uploads, added));
         }
         Method::POST if is_link_root => false,
         Method::PUT => true,
@@ -148,15 +148,20 @@ fn stored_name(client_name: &str) -> Name {
     name.unwrap_or_else(|_| Name::new("file").expect("`file` is a valid name"))
 }
 
-fn render(name: &Name, added: Option<u32>) -> Response {
+fn render(name: &Name, shows_uploads: bool, added: Option<u32>) -> Response {
     let name = escape_html(&larder_core::name_text::sanitize_for_display(
         &name.to_string_lossy(),
     ));
     let note = added.map(|added| format!("<p role=\"status\">Files added: {added}</p>\n"));
     let note = note.unwrap_or_default();
+    let privacy = if shows_uploads {
+        "Another link shows this folder, so other people can see what you add."
+    } else {
+        "Other people with this link cannot see what you add."
+    };
     let content = format!(
         "<h1>Add files to {name}</h1>\n{note}\
-         <p>Only the people who gave you this link see what you add.</p>\n\
+         <p>{privacy}</p>\n\
          <form method=\"post\" enctype=\"multipart/form-data\">\n\
          <label>Files <input name=\"file\" type=\"file\" multiple required></label>\n\
          <button>Send</button>\n</form>\n"

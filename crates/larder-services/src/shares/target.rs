@@ -235,10 +235,20 @@ impl ShareLinks {
     /// are only logged.
     pub fn record_visit(&self, link: &ShareLink, client: IpAddr) {
         let visitor = [&link.key[..], client.to_string().as_bytes()].concat();
-        if !self.recent_visits.claim(&visitor, self.clock.monotonic()) {
-            return;
+        if self.recent_visits.claim(&visitor, self.clock.monotonic()) {
+            self.update_visits(link, |count| count + 1);
         }
+    }
 
+    /// Records a request for something behind the link, at most once a minute. It counts as a visit
+    /// only if there has been none, because one page causes many requests, and curl loads no page.
+    pub fn record_use(&self, link: &ShareLink) {
+        if self.recent_visits.claim(&link.key, self.clock.monotonic()) {
+            self.update_visits(link, |count| count.max(1));
+        }
+    }
+
+    fn update_visits(&self, link: &ShareLink, new_count: fn(u64) -> u64) {
         let counted = retry(|| {
             let Some(link) = self.records.find::<ShareLink>(&link.key)? else {
                 return Ok(());
@@ -250,7 +260,7 @@ impl ShareLinks {
             };
             let visits = LinkVisits {
                 key: link.record.key.clone(),
-                count: count + 1,
+                count: new_count(count),
                 last_visit_at: self.clock.now(),
             };
 
