@@ -704,7 +704,7 @@ fn a_mount_says_who_can_still_read_the_versions_that_have_stayed() {
         assert!(!readers.contains("Only members"), "{readers}");
     }
     laptop.mv("private/plan", "home/plan");
-    assert!(!status().contains("can still read"), "{}", status());
+    assert!(!status().contains("was moved here"), "{}", status());
 
     // A paused device copies the file, which it has to have.
     household.assert_files(&[("home/map", Some("west"))]);
@@ -712,9 +712,9 @@ fn a_mount_says_who_can_still_read_the_versions_that_have_stayed() {
     fs::write(laptop.file("home/map"), "east").expect("the file is written");
     laptop.mv("home/map", "private/map");
     laptop.run(&["resume"]).ok();
-    assert!(eventually(
-        || status().contains("map was moved here, but ben")
-    ));
+    assert!(eventually(|| status().contains(
+        "map was moved here, but its earlier versions stayed"
+    )));
     household.shut_down();
 }
 
