@@ -168,6 +168,10 @@ impl Device {
         }
         let client = login.connection()?;
         sent_marker::remove(&data)?;
+        // A full disk must not keep the device from sending its changes.
+        if let Err(error) = migrate::chunks::adopt_once(&maintenance) {
+            tracing::warn!(%error, "cannot upgrade the cache of published files yet");
+        }
 
         let mut known = KnownProjects::read(&data)?;
         known.add_orphans(&maintenance.projects.numbers()?);

@@ -14,7 +14,7 @@ pub const FORMAT_FILE: &str = "format";
 /// The format of a server's data directory.
 pub const SERVER: DirectoryFormat = DirectoryFormat { version: 3 };
 /// The format of a device's data directory.
-pub const DEVICE: DirectoryFormat = DirectoryFormat { version: 3 };
+pub const DEVICE: DirectoryFormat = DirectoryFormat { version: 4 };
 /// The format of the directory that holds a user's logins.
 pub const LOGINS: DirectoryFormat = DirectoryFormat { version: 1 };
 /// The format of the directory that holds the state of synced folders.

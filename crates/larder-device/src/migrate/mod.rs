@@ -9,10 +9,12 @@
 //! - `synced` hands the state of synced folders over to their logins, and `schedules` converts the
 //!   approvals of schedules.
 //! - `mount_point` clears the folder in which each project had a mount of its own.
+//! - `chunks` keeps the cached content of published files readable.
 //! - `trash` keeps the entries of trash folders in the desktop's trash.
 //!
 //! No step needs the server, and each one can be repeated after a crash.
 
+pub(crate) mod chunks;
 mod copy;
 mod directory;
 mod earlier_store;

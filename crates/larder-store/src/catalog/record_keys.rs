@@ -61,6 +61,7 @@ pub mod settings {
     pub const STARTUP_SETTINGS: &[u8] = b"started-with";
 
     /// Which of a server's migrations have finished, and what they could not carry over, in JSON.
+    /// On a device, the record is empty, and says that its projects have adopted their chunks.
     pub const MIGRATIONS: &[u8] = b"migrations";
 
     /// Returns the key under which the last id range granted to `device` is stored. The value is in

@@ -6,7 +6,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `z` chunk:32 project:4 | empty; the project possesses the chunk |
+//! | `z` chunk:32 project:4 | empty if the project possesses the chunk, or else `ADOPTED` |
 //!
 //! A chunk without keys belongs to `home`, so a single-project server needs no keys. A project must
 //! always find the chunks of its own files, even during concurrent changes. These rules ensure
@@ -38,6 +38,8 @@ const HOME: ProjectNumber = ProjectNumber::HOME;
 const NOBODY: ProjectNumber = ProjectNumber(u32::MAX);
 /// The first byte of the keys.
 const PREFIX: &[u8] = b"z";
+/// The value for a chunk that a project of a device may use, but does not possess.
+const ADOPTED: &[u8] = b"a";
 
 /// The projects that possess the chunks of a store `C`, recorded in the index of the same server.
 pub(super) struct Possession<C> {
@@ -130,8 +132,29 @@ impl<C: ChunkStore> Possession<C> {
             Ok(self.possesses_all(HOME)
                 || self.first_possessor(id)?.is_none_or(|first| first == HOME))
         } else {
-            Ok(self.kv.get(&key(id, project))?.is_some())
+            let value = self.kv.get(&key(id, project))?;
+            Ok(value.is_some_and(|value| value != ADOPTED))
         }
+    }
+
+    /// Returns true if a project of a device possesses chunk `id`, or has adopted it.
+    pub(super) fn has_key(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
+        Ok(self.kv.get(&key(id, project))?.is_some())
+    }
+
+    /// Lets a project of a device use those of `ids` that are stored, without possessing them.
+    pub(super) fn adopt(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
+        let absent: BTreeSet<ChunkId> = self.chunks.missing(ids)?.into_iter().collect();
+        let mut edits = BTreeMap::new();
+        for id in ids.iter().filter(|id| !absent.contains(id)) {
+            if !self.has_key(project, id)? {
+                edits.insert(key(id, project), Some(ADOPTED.to_vec()));
+            }
+        }
+        if !edits.is_empty() {
+            self.enable_keys();
+        }
+        self.apply(edits.into_iter().collect())
     }
 
     /// Records that `project` possesses these chunks. Each chunk must be leased or referenced by

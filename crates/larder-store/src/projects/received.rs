@@ -5,7 +5,10 @@
 //! and its hosted files use no others. See `docs/decisions/0174-chunk-possession.md`.
 
 use super::Projects;
+use crate::catalog::PAGE_SIZE;
 use crate::chunks::ChunkStore;
+use crate::kv_catalog::KvCatalog;
+use crate::project_kv::ProjectKv;
 use larder_core::{ChunkId, ProjectNumber, Result};
 use std::sync::{Arc, OnceLock};
 
@@ -40,10 +43,34 @@ impl<C: ChunkStore + 'static> ReceivedChunks<C> {
         Ok(())
     }
 
-    /// Returns true if only other projects have received chunk `id`. A chunk without any record is
-    /// not foreign, because 0.1.0 lost its latest records in a crash.
+    /// Returns true if only other projects have received or adopted chunk `id`.
     pub(crate) fn is_foreign(&self, id: &ChunkId) -> Result<bool> {
         let possession = &self.projects.possession;
-        Ok(!possession.possesses(self.project, id)? && possession.first_possessor(id)?.is_some())
+        Ok(!possession.has_key(self.project, id)? && possession.first_possessor(id)?.is_some())
+    }
+}
+
+impl<C: ChunkStore + 'static> Projects<C> {
+    /// Lets the hosted files of a device's project use all cached chunks that its files and unsent
+    /// changes list now. The project does not pass these chunks on to its peers.
+    ///
+    /// # Errors
+    /// `NoSpace`, and errors from reading the project's catalog.
+    pub fn adopt_listed_chunks(&self, project: ProjectNumber) -> Result<()> {
+        let possession = &self.possession;
+        let kv = ProjectKv::new(self.home.kv().clone(), project);
+        let mut ids = Vec::new();
+        let mut adopted = Ok(());
+        let listed = KvCatalog::open_for_salvage(kv).mark(possession.chunks(), |id| {
+            if adopted.is_ok() {
+                ids.push(*id);
+            }
+            if ids.len() == PAGE_SIZE {
+                adopted = possession.adopt(project, &std::mem::take(&mut ids));
+            }
+        });
+        adopted?;
+        possession.adopt(project, &ids)?;
+        listed.map(drop)
     }
 }
