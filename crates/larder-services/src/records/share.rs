@@ -2,8 +2,8 @@
 //! uploaded through a link is stored in the project's catalog.
 
 use super::{MemberRecord, Stored, Token, UnknownFields};
-use larder_core::{NodeId, ProjectNumber, Timestamp};
-use larder_drive::removal_time;
+use larder_core::{NodeId, ProjectNumber, Timestamp, existing};
+use larder_drive::{is_in_tree, removal_time};
 use larder_rest_proto::ShareKind;
 use larder_store::Catalog;
 use larder_store::catalog::record_keys::settings;
@@ -103,7 +103,8 @@ impl ShareLink {
     ///
     /// Returns [`NodeId::NOWHERE`] if the link's folder was deleted, and only still exists as the
     /// path to a late change or to excluded items, because nobody has decided to share it again.
-    /// The same applies to a purged item that a device has created again.
+    /// The same applies to a purged item that a device has created again, and to a file of which
+    /// only other hard links are left.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
         let current = if self.is_parcel() {
             self.node
@@ -112,7 +113,7 @@ impl ShareLink {
         };
         let has_ended = self.is_older_than_revival(catalog, self.node)?
             || (current != self.node && self.is_older_than_revival(catalog, current)?);
-        if has_ended {
+        if has_ended || has_only_other_names(catalog, current)? {
             return Ok(NodeId::NOWHERE);
         }
 
@@ -138,6 +139,15 @@ impl ShareLink {
     pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
         Token::key_for_secret(secret)
     }
+}
+
+/// Returns true if the name under which `file` was shared is deleted, but another hard link is not.
+fn has_only_other_names(catalog: &dyn Catalog, file: NodeId) -> larder_core::Result<bool> {
+    let Some((folder, name)) = documents::location(catalog, file)? else {
+        return Ok(false);
+    };
+    let has_name = existing(catalog.lookup(folder, &name))?.is_some_and(|found| found.id == file);
+    Ok(!has_name || (!is_in_tree(catalog, folder)? && is_in_tree(catalog, file)?))
 }
 
 /// Omits the password hash, to keep it out of logs.

@@ -1,5 +1,6 @@
 //! Lists share links, by project, or by creator across all projects.
 
+use super::hard_links::shared_path;
 use super::{CopyLinks, CopyPlaces, ProjectFile, ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
@@ -200,7 +201,7 @@ impl ShareLinks {
     ) -> Result<Share> {
         let drive = self.drives.open(link.project)?;
         let id = link.current_node(drive.catalog())?;
-        let path = existing(desktop_trash::hide_in(&drive).path_of(id))?;
+        let path = existing(shared_path(&desktop_trash::hide_in(&drive), id))?;
         let node = existing(drive.node(id))?;
         let former_path = if path.is_none() && link.creator == caller.user {
             last_path(drive.catalog(), &link)?
@@ -264,12 +265,19 @@ impl ShareLinks {
 /// the path to other items. Returns `None` once the target has been purged.
 fn last_path(catalog: &dyn Catalog, link: &ShareLink) -> Result<Option<DrivePath>> {
     let mut id = documents::current_node(catalog, link.node)?;
-    match existing(catalog.node(id))? {
-        Some(target) if !is_purged(catalog, &target)? => {}
+    let target = match existing(catalog.node(id))? {
+        Some(target) if !is_purged(catalog, &target)? => target,
         _ => return Ok(None),
-    }
+    };
 
     let mut names = Vec::new();
+    if let Some((folder, name)) = documents::location(catalog, id)?
+        && (target.parent, target.name) != (folder, Some(name.clone()))
+    {
+        // The node only knows the names of the file's other hard links.
+        names.push(name);
+        id = folder;
+    }
     while id != NodeId::ROOT && names.len() < MAX_PATH_DEPTH {
         let node = existing(catalog.node(id))?;
         let Some((parent, name)) = node.and_then(|node| Some((node.parent, node.name?))) else {

@@ -5,6 +5,7 @@
 //! resolves their targets, `incoming` publishes uploaded files, and `parcels` removes expired ones.
 //! `hidden_uploads` asks before uploads become readable, `logins` ends the links of a lost device,
 //! `copies` ties shared photos to their originals, and `copy_places` finds them in a folder.
+//! `hard_links` keeps a link at the name that was shared.
 //!
 //! A link only works while its creator may share the project's files, and an app's link only until
 //! the app is revoked. When a member leaves the project, their links are removed, so that a later user
@@ -14,6 +15,7 @@
 mod copies;
 mod copy_places;
 mod fetch_budget;
+mod hard_links;
 mod hidden_uploads;
 mod incoming;
 mod listing;
@@ -203,7 +205,7 @@ impl ShareLinks {
         let (document, ops) = if is_parcel {
             (node.id, Vec::new())
         } else {
-            documents::track(catalog, &node)?
+            self.track_at((handle.number, &handle.drive), &node, path)?
         };
         if !ops.is_empty() {
             // All projects share one log, so this is durable once the link is.
@@ -503,9 +505,19 @@ impl ShareLinks {
             if !follows(&link)? {
                 continue;
             }
-            let Some(copy) = find_copy(link.current_node(&*old_catalog)?)? else {
+            let source = link.current_node(&*old_catalog)?;
+            let Some(mut copy) = find_copy(source)? else {
                 continue;
             };
+            // Of several hard links, another one may have moved.
+            if let Some((folder, name)) = hard_links::shared_location(&*old_catalog, source)? {
+                let Some(folder) = find_copy(folder)? else {
+                    continue;
+                };
+                if copy.nlink > 1 {
+                    copy = hard_links::with_name(&copy, (folder.id, name));
+                }
+            }
             if self.records.guard(&guard_name(to))?.record.count >= MAX_SHARES_PER_PROJECT {
                 break;
             }

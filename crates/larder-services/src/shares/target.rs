@@ -2,6 +2,7 @@
 //! recheck the link periodically, because it stops working when its creator may no longer share
 //! files.
 
+use super::hard_links::{shared_location, shared_path};
 use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
 use crate::passwords::verify_password;
@@ -103,7 +104,7 @@ impl ShareLinks {
         let node = drive.node(id)?;
         let drive = desktop_trash::hide_in(drive);
         // Hidden nodes, such as those in a trash, have no path in this view.
-        if existing(drive.path_of(id))?.is_none() {
+        if existing(shared_path(&drive, id))?.is_none() {
             return Err(unknown_link());
         }
         // If not all names of a hard-linked file are known, `is_in_tree` can return true even
@@ -116,6 +117,8 @@ impl ShareLinks {
         let id_offset = id_offset(project.number, &project.id);
         let name = if node.id == NodeId::ROOT {
             Some(Name::new(project.name)?)
+        } else if let Some((_, name)) = shared_location(drive.catalog(), id)? {
+            Some(name)
         } else if node.name.is_some() {
             node.name.clone()
         } else {

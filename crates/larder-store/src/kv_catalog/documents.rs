@@ -3,7 +3,8 @@
 //! A *document* follows its node through renames, and passes to the file that replaces the node in
 //! a [save](saves). Only files that were passed to [`track`] are followed. The old node gets the
 //! document back if a restore or an undo returns the node to its name, and the document would
-//! otherwise be deleted.
+//! otherwise be deleted. Of several hard links, only one is the document's name. If that one is
+//! deleted, the document stays there, because nobody has chosen the others.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
@@ -32,7 +33,7 @@ const ANY_TRACKED: &[u8] = b"a";
 #[derive(Serialize, Deserialize)]
 struct Document {
     id: NodeId,
-    /// The current name; `None` if it was removed.
+    /// The current name; `None` if it was removed, unless the node has other hard links.
     location: Option<Location>,
     /// The names that the current node has lost, newest first.
     vacated: Vec<VacatedName>,
@@ -104,6 +105,12 @@ pub fn is_any_tracked(catalog: &dyn Catalog) -> Result<bool> {
 /// Returns the id of the document that `node` holds, if that document is tracked.
 pub fn tracked_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>> {
     Ok(read_intact::<Document>(catalog, &node_key(node))?.map(|document| document.id))
+}
+
+/// Returns the name of the document that `node` holds, if that document is tracked. The name may no
+/// longer exist if the node has other hard links.
+pub fn location(catalog: &dyn Catalog, node: NodeId) -> Result<Option<Location>> {
+    Ok(read_intact::<Document>(catalog, &node_key(node))?.and_then(|document| document.location))
 }
 
 /// Reads a record. A damaged record counts as missing, so that it cannot prevent a restore.
@@ -218,13 +225,22 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>, saves: &SavesByChange) -> Result
     let changes = std::mem::take(&mut txn.committed.changes);
     for (index, change) in changes.iter().enumerate() {
         let save = saves.get(&index);
+        let is_hard_link = txn.hard_link_changes.contains(&index);
         let outcome = match change {
             CatalogChange::Unlinked { parent, name, node } if txn.is_earlier_deletion(index) => {
-                deleted_with_folder(txn, *node, (*parent, name.clone()))
+                deleted_with_folder(txn, *node, (*parent, name.clone()), is_hard_link)
             }
             CatalogChange::Unlinked { parent, name, node } => {
-                let later_changes = &changes[index + 1..];
-                name_lost(txn, *node, (*parent, name.clone()), save, later_changes)
+                let location = (*parent, name.clone());
+                let next = if is_hard_link {
+                    Some(location.clone())
+                } else {
+                    saves::new_name(*node, &changes[index + 1..])
+                };
+                name_lost(txn, *node, location, save, next)
+            }
+            CatalogChange::Linked { node, .. } if is_hard_link && is_tracked(txn, *node)? => {
+                stay_at_last_name(txn, *node)
             }
             CatalogChange::Linked { parent, name, node } => {
                 name_taken(txn, *node, (*parent, name.clone()), save)
@@ -262,11 +278,18 @@ pub(super) fn ignore_damage(outcome: Result<()>) -> Result<()> {
 }
 
 /// Records that `node` lost a name when its folder was deleted, which is never a step of a save.
-fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> Result<()> {
+fn deleted_with_folder(
+    txn: &mut Txn<'_>,
+    node: NodeId,
+    location: Location,
+    has_other_names: bool,
+) -> Result<()> {
     if let Some(mut document) = load(txn, node)?
         && document.location.as_ref() == Some(&location)
     {
-        document.location = None;
+        if !has_other_names {
+            document.location = None;
+        }
         // A restore needs the name to tell that the file was shared under it.
         remember_name(&mut document, location);
         store(txn, node, &document)?;
@@ -274,13 +297,24 @@ fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> R
     Ok(())
 }
 
-/// Records that `node` lost a name. `after` holds the later changes of the commit.
+/// Keeps the document of `node`, which is restored under another hard link, at its own last name.
+fn stay_at_last_name(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+    if let Some(mut document) = load(txn, node)?
+        && document.location.is_none()
+    {
+        document.location = document.vacated.first().map(|last| last.location.clone());
+        store(txn, node, &document)?;
+    }
+    Ok(())
+}
+
+/// Records that `node` lost a name. If that is its document's name, the document gets `next`.
 fn name_lost(
     txn: &mut Txn<'_>,
     node: NodeId,
     location: Location,
     save: Option<&(NodeId, Save)>,
-    after: &[CatalogChange],
+    next: Option<Location>,
 ) -> Result<()> {
     let Some(mut document) = load(txn, node)? else {
         return Ok(());
@@ -292,7 +326,7 @@ fn name_lost(
         return Ok(());
     }
 
-    document.location = saves::new_name(node, after);
+    document.location = next;
 
     if let Some((_, save)) = save
         && document.vacated.iter().any(|vacated| {
@@ -385,7 +419,7 @@ fn name_taken(
 
     // The document stays with a file that still has it under an ordinary name, such as a hard link.
     let is_given_up = match &document.location {
-        Some((_, name)) => is_backup_name(name, &location.1),
+        Some(own) => *own == location || is_backup_name(&own.1, &location.1),
         None => true,
     };
     if save.is_complete && is_given_up {
@@ -472,7 +506,11 @@ fn hand_over(
         && let Some(node) = txn.find_node(from)?
     {
         // A node that still has a name is a backup, or is in a deleted folder.
-        if document.location.is_none() || document.is_set_aside(&location) {
+        let has_no_name = document
+            .location
+            .as_ref()
+            .is_none_or(|own| *own == location);
+        if has_no_name || document.is_set_aside(&location) {
             document.location = None;
         } else {
             let previous = from.0.to_be_bytes().to_vec();

@@ -222,8 +222,10 @@ impl Txn<'_> {
     /// Removes a name. A node that loses its last name moves to the history, except that a draft is
     /// deleted permanently.
     pub(super) fn detach(&mut self, parent: NodeId, name: Name, mut node: Node) -> Result<()> {
+        let change = self.committed.changes.len();
         self.unlink_entry(parent, name.clone(), &node)?;
         if !node.is_folder() && node.nlink > 1 {
+            self.hard_link_changes.insert(change);
             self.record_removed_link(parent, &name, &node, self.at);
             node.nlink -= 1;
             if node.parent == parent && node.name.as_ref() == Some(&name) {

@@ -83,6 +83,9 @@ pub struct Txn<'a> {
     pub(super) device_times: BTreeMap<(NodeId, usize), DeviceTime>,
     /// The indexes of the changes that only record an earlier deletion of a whole folder.
     pub(super) earlier_deletions: Vec<std::ops::Range<usize>>,
+    /// The indexes of the changes that remove one of a file's several names, or that restore the
+    /// file under another hard link than its last one.
+    pub(super) hard_link_changes: HashSet<usize>,
     /// The author of the commit.
     pub(super) author: Option<Author>,
     /// The project whose feed is notified of the changed records.
@@ -124,6 +127,7 @@ impl<'a> Txn<'a> {
             times: Vec::new(),
             device_times: BTreeMap::new(),
             earlier_deletions: Vec::new(),
+            hard_link_changes: HashSet::new(),
             author: None,
             feed_project: None,
             lock_ops: Vec::new(),

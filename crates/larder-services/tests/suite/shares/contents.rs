@@ -5,12 +5,13 @@ use crate::support::{SECOND, Store, add_project, services};
 use larder_core::{
     DrivePath, ErrorCode, Location, MINUTE_NS, Name, Node, Result, Role, Timestamp, existing,
 };
-use larder_drive::{Actor, Destination, Drive, Frontend, RestorePoint, WriteTarget};
+use larder_drive::{Actor, Destination, Drive, Frontend, MoveRequest, RestorePoint, WriteTarget};
 use larder_services::{
-    Caller, HOME, MoveRecognizer, NewShare, ProjectAction, ProjectHandle, Services, ShareKind,
-    ShareLink,
+    Caller, HOME, MoveRecognizer, Mover, NewShare, ProjectAction, ProjectHandle, Services,
+    ShareKind, ShareLink,
 };
 use larder_store::catalog::{Replace, Unlink};
+use larder_store::{Durability, Op};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -160,6 +161,21 @@ impl Office {
                 };
                 drive.rename(&actor(), from, to)?;
             }
+            ["ln", from, to] => {
+                let node = self.node(from)?.id;
+                let (drive, (parent, name)) = self.location(to)?;
+                let link = Op::Link { node, parent, name };
+                drive.commit(&actor(), Vec::new(), vec![link], Durability::Process)?;
+            }
+            // Like `ln` and `rm`, in the one commit that a mount would make.
+            ["swap-links", from, to] => {
+                let node = self.node(from)?.id;
+                let (drive, (parent, name)) = self.location(to)?;
+                let link = Op::Link { node, parent, name };
+                let ((parent, name), mode) = (self.location(from)?.1, Unlink::File);
+                let ops = vec![link, Op::Unlink { parent, name, mode }];
+                drive.commit(&actor(), Vec::new(), ops, Durability::Process)?;
+            }
             ["rm", path] => {
                 let (drive, (parent, name)) = self.location(path)?;
                 drive.remove(&actor(), parent, &name, Unlink::Tree)?;
@@ -183,6 +199,24 @@ impl Office {
                     let moves = self.services.moves();
                     moves.follow_copies(&ann(), (&from, &to), &copies)?;
                 }
+            }
+            ["move", from, to] => {
+                let request = MoveRequest {
+                    node: self.node(from)?.id,
+                    from: self.location(from)?.1,
+                    expect: Vec::new(),
+                    to: self.location(to)?.1.into(),
+                };
+                let mover = Mover {
+                    caller: &ann(),
+                    actor: &actor(),
+                    may_fetch: false,
+                    check: &|| Ok(()),
+                };
+                let (from, to) = (self.open(from)?.0, self.open(to)?.0);
+                self.services
+                    .moves()
+                    .move_entry(mover, (&from, &to), &request)?;
             }
             ["recognize"] => {
                 self.store.clock.advance(MINUTE_NS);
@@ -394,5 +428,75 @@ fn a_new_link_and_a_listing_cost_the_same_however_many_copies_are_elsewhere() ->
         ])
     };
     assert_eq!(items_read(100)?, items_read(300)?);
+    Ok(())
+}
+
+#[test]
+fn a_link_stays_with_the_hard_link_that_was_shared() -> Result<()> {
+    #[rustfmt::skip]
+    let rows = [
+        ("note-time", Some("d/cv")),
+        ("mv home/e/secret home/e/other", Some("d/cv")),
+        ("mv home/d/cv home/d/new", Some("d/new")),
+        ("rm home/e/secret; mv home/d/cv home/d/new", Some("d/new")),
+        ("save home/e/secret", Some("d/cv")),
+        ("save home/d/cv; rm home/e/secret", Some("d/cv")),
+        ("save-with-backup home/d/cv; rm home/d/cv~", Some("d/cv")),
+        ("rm home/e/secret; ln home/d/cv home/d/cv~; rm home/d/cv; put home/d/cv", Some("d/cv")),
+        ("rm home/d/cv", None),
+        ("rm home/d/cv; ln home/e/secret home/e/other", None),
+        ("rm home/d/cv; mv home/e/secret home/e/other", None),
+        ("rm home/d/cv; save home/e/secret", None),
+        ("rm home/d/cv; share home/e/secret", None),
+        ("note-time; rm home/d/cv; restore home/d/cv", Some("d/cv")),
+        ("rm home/d/cv; put home/d/cv", Some("d/cv")),
+        ("note-time; rm home/e/secret; rm home/d/cv; restore home/e/secret", None),
+        ("note-time; rm home/d/cv; rm home/e/secret; restore home/e/secret", None),
+        ("swap-links home/d/cv home/e/other", None),
+        ("rm home/e/secret; swap-links home/d/cv home/e/other", None),
+        ("move home/e/secret work/e/secret", Some("d/cv")),
+        ("mv home/d/cv home/d/new; move home/e/secret work/e/secret", Some("d/new")),
+        ("mv home/d/cv home/d/new; move home/e work/e/e", Some("d/new")),
+        ("mv home/e/secret home/d/secret; move home/d work/e/d", Some("e/d/cv")),
+        ("move home/d work/e/d", None),
+        ("rm home/d; move home/e work/e/e", None),
+        ("move home/e work/e/e", Some("d/cv")),
+        ("rm home/d", None),
+        ("rm home/d; share home/e/secret", None),
+    ];
+    for setup in [
+        "put home/d/cv; ln home/d/cv home/e/secret; share home/d/cv",
+        "put home/d/cv; share home/d/cv; ln home/d/cv home/e/secret",
+    ] {
+        for (script, path) in rows {
+            let mut office = Office::new()?;
+            office.run(setup)?;
+            let link = office.link.clone().expect("there is a link");
+            let url = office.services.shares().describe(&ann(), link)?.link;
+            let url = url.expect("the creator sees the URL");
+            office.run(script)?;
+
+            let shares = office.services.shares();
+            let link = shares.find_by_secret(url.rsplit('/').next().unwrap_or_default())?;
+            let name = existing(shares.open(&link))?.map(|target| target.name.to_string());
+            let expected = path.and_then(|path| path.rsplit('/').next());
+            assert_eq!(name.as_deref(), expected, "{setup}; {script}");
+            let listed = shares.describe(&ann(), link)?;
+            assert_eq!(listed.path.as_deref(), path, "{setup}; {script}");
+            if ["rm home/d/cv", "rm home/d"].contains(&script) {
+                assert_eq!(listed.former_path.as_deref(), Some("d/cv"), "{script}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn only_one_hard_link_of_a_file_is_shared_at_a_time() -> Result<()> {
+    let mut office = Office::new()?;
+    office.run("put home/d/cv; ln home/d/cv home/e/secret; share home/d/cv; share home/d/cv")?;
+    let refusal = office.create_link("home/e/secret", ShareKind::Read);
+    let message = refusal.expect_err("the link is refused").to_string();
+    assert!(message.contains("hard link to /d/cv"), "{message}");
     Ok(())
 }

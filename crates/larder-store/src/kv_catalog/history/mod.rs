@@ -93,10 +93,12 @@ impl Txn<'_> {
         saves::forget(self, &node)?;
         let was_deleted_here = self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
         let was_linked_here = self.retire_removed_links(parent, &name, &node)?;
-        if (node.parent, &old_name) != (parent, &name) {
+        let has_other_name = (node.parent, &old_name) != (parent, &name);
+        let is_other_link = has_other_name && (was_deleted_here || was_linked_here);
+        if has_other_name {
             // The node returns under a different name than its last one. If both were hard links
             // to the node, the last name stays restorable. Otherwise, this counts as a move.
-            let retire_as = if was_deleted_here || was_linked_here {
+            let retire_as = if is_other_link {
                 RetireAs::RemovedLink
             } else {
                 RetireAs::FormerName
@@ -123,6 +125,9 @@ impl Txn<'_> {
         node.name = Some(name.clone());
         self.save_changed(node.clone())?;
         self.record_arrival(parent, &name, &node)?;
+        if is_other_link && !node.is_folder() {
+            self.hard_link_changes.insert(self.committed.changes.len());
+        }
         self.link_entry(parent, name, &node)
     }
 
