@@ -46,14 +46,14 @@ pub struct ConfirmedMove {
     pub source: Node,
     /// The new file.
     pub copy: Node,
-    /// True if the history must stay. Files whose contents differ may be unrelated, and a copy that
-    /// only a device hosts is no safe place for it.
+    /// True if the history must stay. Files whose contents differ may be unrelated, a restored
+    /// source needs its versions, and a copy that only a device hosts is no safe place for them.
     pub leaves_history: bool,
 }
 
 impl RecognizedFile {
-    /// Returns the source and the copy, if the source is still deleted and `evidence` holds for
-    /// them. Unless `may_hash` is set, contents of the same size are assumed to be equal.
+    /// Returns the source and the copy, if `evidence` holds for them. Unless `may_hash` is set,
+    /// contents of the same size are assumed to be equal.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; store errors.
@@ -86,7 +86,6 @@ impl RecognizedFile {
             }
         };
         if !is_similar
-            || is_in_tree(from.catalog(), source.id)?
             || from.history().is_superseded(source.id)?
             || !is_in_tree(to.catalog(), copy.id)?
         {
@@ -99,12 +98,12 @@ impl RecognizedFile {
             let hash = content_hash(from, old)?;
             is_edited = hash.is_none() || hash != content_hash(to, new)?;
         }
-        if is_edited
-            && !(evidence == MoveEvidence::Name && self.is_later_version(&source, (to, &copy))?)
-        {
+        let is_restored = is_in_tree(from.catalog(), source.id)?;
+        let may_differ = evidence == MoveEvidence::Name && !is_restored;
+        if is_edited && !(may_differ && self.is_later_version(&source, (to, &copy))?) {
             return Ok(None);
         }
-        let leaves_history = is_edited || to.hosted().is_hosted_only(&copy)?;
+        let leaves_history = is_edited || is_restored || to.hosted().is_hosted_only(&copy)?;
         Ok(Some(ConfirmedMove {
             source,
             copy,

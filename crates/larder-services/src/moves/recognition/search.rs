@@ -59,9 +59,9 @@ impl<'a> Search<'a> {
                 self.add(commit, Side::Upload, &node, node.ctime)?;
             }
         }
+        // A restored file counts too, because the mover has to learn that it still has readers.
         for (id, former_ctime) in &commit.deleted {
             match existing(drive.catalog().node(*id))? {
-                Some(node) if node.nlink > 0 => {}
                 Some(node) if node.is_folder() => self.add_deleted_folder(commit, &drive, *id)?,
                 Some(node) => self.add(commit, Side::Deletion, &node, *former_ctime)?,
                 None => {}

@@ -340,6 +340,33 @@ fn a_touched_file_takes_its_versions_and_an_edited_one_names_their_readers() -> 
 }
 
 #[test]
+fn a_file_that_is_restored_during_its_move_keeps_its_versions_and_names_their_readers() -> Result<()>
+{
+    for pause_ns in [0, MINUTE_NS] {
+        for moved in ["trip/letter", "trip"] {
+            let (family, mtime) = with_letter()?;
+            let recognizer = family.services.recognize_moves();
+            let node = family.node(HOME, moved).expect("the item exists");
+            family.remove("ann", moved)?;
+            family.wait(&recognizer, pause_ns);
+            let to = family.location(HOME, moved);
+            let restore = vec![Op::Revive { node, to }];
+            let home = family.drive(HOME)?;
+            home.commit(&actor("vic"), Vec::new(), restore, Durability::Process)?;
+            family.upload("ann", "letter", b"xx", mtime)?;
+
+            for _ in ["queued", "recorded"] {
+                let readers = family.earlier_readers(WORK, "letter")?;
+                assert_eq!(readers, ["vic"], "{pause_ns} {moved}");
+                family.wait(&recognizer, MINUTE_NS);
+            }
+            assert_eq!(family.lengths(HOME, "trip/letter")?, [1, 2]);
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_name_alone_does_not_make_a_move() -> Result<()> {
     for case in [
         "other name",
