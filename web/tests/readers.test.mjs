@@ -76,7 +76,7 @@ test("a moved file names the people who can still read its earlier versions", as
   await server.send("PUT", "/dav/home/list.txt", { by: ben, body: "milk" });
   await server.change([{ op: "rename", path: "list.txt", to: "list.txt", to_project: "Trip" }], anna);
   const page = await openAs(anna, "/p/Trip");
-  const notice = /admin and ben can still read earlier versions/;
+  const notice = /admin and ben may still be able to read earlier versions/;
   const dialog = await openShareDialog(page, "list.txt");
   await expect(dialog.getByText(notice)).toBeVisible();
   await expect(dialog.getByText("Only members")).toHaveCount(0);

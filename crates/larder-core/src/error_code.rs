@@ -125,6 +125,8 @@ error_codes! {
         "Command line only: the running process is a different version.";
     Interrupted = "interrupted", "Command line only: a signal stopped the command.";
     Unsent = "unsent", "Command line only: changes to the path have not reached the server yet.";
+    IgnoredWouldBeReadable = "ignored-would-be-readable",
+        "Command line only: the link would show items that this machine does not sync. Ask the user, and repeat the command with `--reveal-ignored`.";
 }
 
 impl ErrorCode {

@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, FailedStep, KeepHosted, Location, Name, NodeId,
+    ChunkId, Cursor, DrivePath, Error, FailedStep, KeepHosted, Location, Name, Node, NodeId,
     NodeWithXattrs, OutboxEntry, Result,
 };
 use std::collections::{HashMap, HashSet};
@@ -195,6 +195,19 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
+
+    /// Returns the node at `path`, with one request for each name.
+    ///
+    /// # Errors
+    /// `NotFound` or `NotADirectory` if there is none.
+    fn resolve(&self, path: &DrivePath) -> Result<Node> {
+        let mut node = self.project()?.root.node;
+        for name in path.names() {
+            let missing = || Error::not_found(format!("{path} does not exist"));
+            node = self.lookup(node.id, name)?.ok_or_else(missing)?.node;
+        }
+        Ok(node)
+    }
 
     /// Returns the current state of `names` and then of `nodes`, as far as they fit in one
     /// response. Takes 1 to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) of both together.

@@ -178,6 +178,10 @@ pub struct Member {
     /// When the user joined.
     #[schema(format = DateTime)]
     pub joined: String,
+    /// True if an admin has disabled the account, so that the user cannot read anything for now.
+    #[serde(default)]
+    #[schema(required)]
+    pub disabled: bool,
 }
 
 /// A request to add a member, or to change the role of an existing member.

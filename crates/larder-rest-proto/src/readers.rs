@@ -49,7 +49,8 @@ pub struct Readers {
     /// The number of further links, which were left out because the paths are very long.
     pub omitted_links: u64,
     /// The users who are no members, but can read earlier versions in the history of a project that
-    /// the item, or something in it, was moved from. Sorted by name.
+    /// the item, or something in it, was moved from. Sorted by name. A file that was deleted there
+    /// while one of the same name arrived here counts as moved.
     pub earlier_readers: Vec<String>,
     /// True if there is no invitation, no link that allows reading, and no earlier reader.
     pub members_only: bool,

@@ -16,6 +16,8 @@ from .texts import author, has_text, text
 MAX_LISTED = 8
 SECOND_FACTOR_CODES = ("second-factor-required", "second-factor-wrong")
 LOGIN_CODES = ("recent-login-required", "invalid-credentials", *SECOND_FACTOR_CODES)
+# The option of `larder share` that confirms each of these errors.
+REVEALING_OPTIONS = {"uploads-would-be-readable": "reveal-uploads", "ignored-would-be-readable": "reveal-ignored"}
 # The actions that also apply outside the mounts, for example in a synced folder.
 TRANSFER_ACTIONS = ("pause", "resume", "pause-all", "resume-all")
 
@@ -249,18 +251,20 @@ def _share(path, *arguments):
     return _run_with_password(arguments, text("link.password"), lambda: _browse(path))
 
 
-def _add_link(path):
+def _get_link(path: str, *arguments: str) -> dict:
+    """Like `_share`, but asks if the link would show more than the user expects."""
     try:
-        return _share(path, "add", "--yes")
+        return _share(path, *arguments)
     except CommandError as error:
-        if error.code != "uploads-would-be-readable":
+        option = REVEALING_OPTIONS.get(error.code)
+        if option is None or f"--{option}" in arguments:
             raise
-    dialogs.ask(text("link.reveal-uploads", name=_name(path)), ["create"])
-    return _share(path, "add", "--yes", "--reveal-uploads")
+    dialogs.ask(text(f"link.{option}", name=_name(path)), ["create"])
+    return _get_link(path, *arguments, f"--{option}")
 
 
 def _copy_links(paths, for_each):
-    links = for_each(lambda path: _unless_missing(lambda: _share(path, "show")), paths)
+    links = for_each(lambda path: _unless_missing(lambda: _get_link(path, "show")), paths)
 
     if missing := [path for path, link in links.items() if link is None]:
         names = _names(missing)
@@ -268,7 +272,7 @@ def _copy_links(paths, for_each):
         for path in filter(mounts.is_project_root, missing):
             question += "\n" + text("link.whole-project", name=_name(path))
         dialogs.ask(question, ["create"])
-        links |= for_each(_add_link, missing)
+        links |= for_each(lambda path: _get_link(path, "add", "--yes"), missing)
 
     if found := [link for link in links.values() if link]:
         message = text("link.copied")
@@ -290,7 +294,7 @@ def _show_readers(paths, for_each):
     def merged(field, key):
         return list({item[key]: item for answer in answers.values() for item in answer[field]}.values())
 
-    members = _shortened([member["display_name"] for member in merged("members", "user")])
+    members = _shortened([_member_name(member) for member in merged("members", "user")])
     lines = [text("readers.heading", names=_names(paths)), text("readers.members", names=members)]
     if invites := merged("invites", "id"):
         lines.append(text("readers.invites", count=len(invites)))
@@ -303,9 +307,16 @@ def _show_readers(paths, for_each):
     if more := len(links[MAX_LISTED:]) + sum(answer["omitted_links"] for answer in answers.values()):
         lines.append(text("and-more", first="…", count=more))
 
+    if earlier := sorted({user for answer in answers.values() for user in answer["earlier_readers"]}):
+        lines.append(text("readers.earlier", names=_shortened(earlier)))
     if all(answer["members_only"] for answer in answers.values()):
         lines.append(text("readers.members-only"))
     dialogs.tell("\n".join(lines))
+
+
+def _member_name(member: dict) -> str:
+    name = member["display_name"]
+    return text("readers.disabled", name=name) if member.get("disabled") else name
 
 
 def _names(paths):

@@ -440,6 +440,21 @@ fn a_first_start_on_a_terminal_asks_for_the_login_name() {
 }
 
 #[test]
+fn lists_of_readers_say_whose_account_is_disabled() {
+    let env = TestEnv::new();
+    let _server = env.start();
+    env.run(&["user", "add", "ben", "--role", "editor"], 60)
+        .ok();
+
+    for (disabled, role) in [("true", "editor, disabled"), ("false", "editor")] {
+        env.run(&["user", "change", "ben", "--disabled", disabled], 60)
+            .ok();
+        let readers = env.run(&["share", "readers", "home"], 60).ok().stdout;
+        assert!(readers.contains(&format!("ben ({role})")), "{readers}");
+    }
+}
+
+#[test]
 fn the_servers_mount_never_becomes_that_of_another_admin() {
     if let Some(reason) = missing_requirement(true, &[]) {
         return skip(&reason);

@@ -700,7 +700,10 @@ fn a_mount_says_who_can_still_read_the_versions_that_have_stayed() {
         let readers = laptop
             .run(&["share", "readers", &laptop.argument(path)])
             .stdout;
-        assert!(readers.contains("ben can still read"), "{readers}");
+        assert!(
+            readers.contains("ben may still be able to read"),
+            "{readers}"
+        );
         assert!(!readers.contains("Only members"), "{readers}");
     }
     laptop.mv("private/plan", "home/plan");

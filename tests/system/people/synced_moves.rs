@@ -265,3 +265,27 @@ fn a_move_into_a_published_folder_names_the_readers_of_the_versions_that_stay() 
     assert_eq!(deleted["items"][0]["name"], "letter");
     server.stop();
 }
+
+#[test]
+fn the_readers_of_a_moved_file_are_not_listed_while_its_published_folder_holds_the_deletion() {
+    let env = TestEnv::new();
+    let server = env.start();
+    add_user(&env, "ben");
+    create_private_project(&server);
+    let laptop = TestEnv::new();
+    laptop.log_in(server.address());
+    let [disk, private] = ["disk", "synced"].map(|name| laptop.path(name));
+    let run = |arguments: &[&str]| laptop.run(arguments, TIMEOUT_SECS);
+    write_versions(&disk, &["letter"], || {});
+    run(&["publish", text(&disk), "home/disk"]).ok();
+    run(&["push", "--wait"]).ok();
+
+    // A folder that has lost all its files waits for the user.
+    fs::create_dir(&private).expect("the folder is created");
+    mv(&disk.join("letter"), &private);
+    run(&["sync", text(&private), "private"]).ok();
+    let refusal = run(&["share", "readers", text(&private.join("letter"))]);
+    let is_refused = refusal.stderr.contains("can still read what was moved");
+    assert!(refusal.code() != 0 && is_refused, "{refusal}");
+    server.stop();
+}

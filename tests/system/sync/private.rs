@@ -1,6 +1,6 @@
 //! Tests that Larder's own files and excluded files stay on their machine.
 
-use super::{DAV, Device, TIMEOUT_SECS};
+use super::{DAV, Device, REMOTE, TIMEOUT_SECS};
 use crate::server::shares::share;
 use crate::support::disk::text;
 use crate::support::http::Client;
@@ -664,4 +664,54 @@ fn an_ignored_file_gets_a_link_only_while_the_server_has_the_same_version() {
         refusal.code() != 0 && refusal.stderr.contains("is not synced"),
         "{refusal}"
     );
+}
+
+#[test]
+fn a_link_to_a_folder_shows_ignored_files_only_if_the_user_agrees() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    for folder in ["edited", "deleted", "parent/old", "clean", "nested/videos"] {
+        fs::create_dir_all(device.path(folder)).expect("the folder is created");
+        device.write(&format!("{folder}/cv"), "skills, salary");
+    }
+    device.sync(&[]);
+    let patterns = "/edited/cv\n/deleted/cv\nold/\n*.key\n/nested/videos/\n";
+    device.write(".larderignore", patterns);
+    device.write("clean/never-sent.key", "secret");
+    device.sync(&[]);
+    let videos = device.path("nested/videos");
+    let remote_videos = format!("{REMOTE}/nested/videos");
+    let sync_videos = ["sync", text(&videos), &remote_videos];
+    device.env.run(&sync_videos, TIMEOUT_SECS).ok();
+    device.write("edited/cv", "skills");
+    fs::remove_file(device.path("deleted/cv")).expect("the file is removed");
+
+    let share = |command: &str, folder: &str, options: &[&str]| {
+        let folder = device.path(folder);
+        let arguments = [&["share", command, text(&folder)], options].concat();
+        process::start(&mut device.env.command(&arguments))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS)
+    };
+    for (folder, item) in [
+        ("edited", "edited/cv"),
+        ("deleted", "deleted/cv"),
+        ("parent", "parent/old"),
+        ("parent/old", "parent/old"),
+    ] {
+        for command in ["add", "show"] {
+            let refusal = share(command, folder, &[]);
+            let reason = format!("{item} is not synced");
+            assert!(
+                refusal.code() != 0 && refusal.stderr.contains(&reason),
+                "{refusal}"
+            );
+            share(command, folder, &["--reveal-ignored"]).ok();
+        }
+    }
+    for folder in ["clean", "nested", "nested/videos"] {
+        share("add", folder, &[]).ok();
+    }
+    share("add", "edited", &["--upload"]).ok();
 }

@@ -3335,9 +3335,10 @@ export interface components {
          *     - `unknown-command`: Command line only: the running process is a different version.
          *     - `interrupted`: Command line only: a signal stopped the command.
          *     - `unsent`: Command line only: changes to the path have not reached the server yet.
+         *     - `ignored-would-be-readable`: Command line only: the link would show items that this machine does not sync. Ask the user, and repeat the command with `--reveal-ignored`.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "uploads-would-be-readable" | "device-too-old" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "uploads-would-be-readable" | "device-too-old" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted" | "unsent" | "ignored-would-be-readable";
         /** @description An audit log event. */
         Event: {
             /**
@@ -4044,6 +4045,8 @@ export interface components {
         };
         /** @description A member of a project. */
         Member: {
+            /** @description True if an admin has disabled the account, so that the user cannot read anything for now. */
+            disabled: boolean;
             /** @description The name that other people see. It is the user name unless another one was chosen. */
             display_name: string;
             /**
@@ -4893,7 +4896,8 @@ export interface components {
         Readers: {
             /**
              * @description The users who are no members, but can read earlier versions in the history of a project that
-             *     the item, or something in it, was moved from. Sorted by name.
+             *     the item, or something in it, was moved from. Sorted by name. A file that was deleted there
+             *     while one of the same name arrived here counts as moved.
              */
             earlier_readers: string[];
             /** @description The invitations to the project that are neither expired nor used up, oldest first. */

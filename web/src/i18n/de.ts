@@ -1172,10 +1172,11 @@ export const features: FeatureTexts = {
       foldersOnly:
         "Um mit weiteren Personen an dieser Datei zu arbeiten, teile einen Ordner, der sie enthält.",
       private: "Dieses Projekt ist nur für dich. Du kannst seine Ordner einzeln teilen.",
+      disabled: (role) => `${role}, gesperrt`,
       earlierReaders: (names, count) =>
-        `${names} ${count === 1 ? "kann" : "können"} noch frühere Versionen lesen`,
+        `${names} ${count === 1 ? "kann" : "können"} vielleicht noch frühere Versionen lesen`,
       earlierReadersNote:
-        "Diese Versionen sind im Verlauf des Projekts geblieben, aus dem die Dateien verschoben wurden.",
+        "Ein anderes Projekt hat noch Dateien, die hierher verschoben wurden oder die denselben Namen hatten und etwa zur selben Zeit gelöscht wurden.",
     },
     projectPage: {
       missing: "Dieses Projekt wurde gelöscht, oder du bist kein Mitglied",

@@ -1163,9 +1163,11 @@ export const features = {
       ownersOnly: (project: string) => `Only owners of “${project}” can add people. You can share a link.`,
       foldersOnly: "To work on this file with someone else, share a folder that contains it.",
       private: "This project is just for you. You can share its folders one by one.",
-      earlierReaders: (names: string, _count: number) => `${names} can still read earlier versions`,
+      disabled: (role: string) => `${role}, disabled`,
+      earlierReaders: (names: string, _count: number) =>
+        `${names} may still be able to read earlier versions`,
       earlierReadersNote:
-        "These versions stayed in the history of the project that the files were moved from.",
+        "Another project has kept files that were moved here, or that had the same name and were deleted at about that time.",
     },
     projectPage: {
       missing: "This project was deleted, or you are not a member",

@@ -11,7 +11,7 @@ import { Avatar } from "./avatar";
 import { EarlierReaders } from "./earlier-readers";
 import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
-import { roleName } from "./roles";
+import { memberRole } from "./roles";
 
 const texts = () => featureTexts().people.members;
 
@@ -50,7 +50,7 @@ export function Members(props: MembersProps) {
               <span class="grow truncate">
                 {member.user === me()?.user ? texts().you : member.display_name}
               </span>
-              <small class="muted">{roleName(member.role)}</small>
+              <small class="muted">{memberRole(member)}</small>
             </li>
           )}
         </For>

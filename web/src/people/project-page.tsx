@@ -28,7 +28,7 @@ import { Invitations } from "./invitations";
 import { openInviteDialog } from "./invite-dialog";
 import { ProjectSettings } from "./project-settings";
 import { openRenameDialog } from "./rename-dialog";
-import { roleName, roleOptions } from "./roles";
+import { memberRole, roleOptions } from "./roles";
 
 const texts = () => featureTexts().people.projectPage;
 
@@ -100,11 +100,11 @@ function MembersCard(props: CardProps) {
             </span>
             <Show
               when={isOwner() && member.user !== props.project.payer}
-              fallback={<span class="muted">{roleName(member.role)}</span>}
+              fallback={<span class="muted">{memberRole(member)}</span>}
             >
               <button
                 class="btn"
-                aria-label={`${member.display_name}: ${roleName(member.role)}`}
+                aria-label={`${member.display_name}: ${memberRole(member)}`}
                 onClick={(event) =>
                   openMenu(
                     event,
@@ -113,7 +113,7 @@ function MembersCard(props: CardProps) {
                   )
                 }
               >
-                {roleName(member.role)}
+                {memberRole(member)}
                 <Icon name="down" small />
               </button>
             </Show>

@@ -160,11 +160,15 @@ fn withdrawal_note(withdrawn: usize) -> String {
 
 fn format_members(members: &[Member]) -> String {
     let mut table = Table::new(["User", "Role", "Joined"]);
-    for Member {
-        user, role, joined, ..
-    } in members
-    {
-        table.add([user.clone(), role.name().into(), to_local(joined)]);
+    for member in members {
+        let joined = to_local(&member.joined);
+        table.add([member.user.clone(), format_role(member), joined]);
     }
     table.to_string()
+}
+
+/// Returns a member's role, and says so if the account is disabled.
+pub(super) fn format_role(member: &Member) -> String {
+    let state = if member.disabled { ", disabled" } else { "" };
+    format!("{}{state}", member.role.name())
 }

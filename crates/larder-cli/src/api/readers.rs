@@ -1,6 +1,7 @@
 //! `larder share readers`: shows the server's answer to "who can read this?".
 
 use super::api_server::{ApiObject, ApiServer};
+use super::member::format_role;
 use super::{format_expiry, unsent};
 use crate::context::CliContext;
 use crate::escape;
@@ -62,7 +63,8 @@ fn format_readers(readers: &Readers, named: NamedPath<'_>) -> String {
     }
     if !readers.earlier_readers.is_empty() {
         text += &format!(
-            "{} can still read earlier versions, in the history of the project that this was moved from.\n",
+            "{} may still be able to read earlier versions: another project has kept files that \
+             were moved here, or that had the same name and were deleted at about that time.\n",
             readers.earlier_readers.join(", ")
         );
     }
@@ -70,7 +72,7 @@ fn format_readers(readers: &Readers, named: NamedPath<'_>) -> String {
 }
 
 fn format_member(member: &Member) -> String {
-    format!("{} ({})", member.user, member.role.name())
+    format!("{} ({})", member.user, format_role(member))
 }
 
 fn format_invite(invite: &Invite) -> String {

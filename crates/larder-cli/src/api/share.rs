@@ -60,6 +60,9 @@ enum ShareCommand {
     Show {
         /// A path in a mount or a synced folder, or a project path such as photos/2024
         path: String,
+        /// Show the server's versions of items that this machine ignores, without asking
+        #[arg(long)]
+        reveal_ignored: bool,
     },
     /// Remove a share link
     Remove {
@@ -88,6 +91,9 @@ struct CreateArgs {
     /// Show files that guests have added through an upload-only link, without asking
     #[arg(long, conflicts_with = "upload")]
     reveal_uploads: bool,
+    /// Show the server's versions of items that this machine ignores, without asking
+    #[arg(long, conflicts_with = "upload")]
+    reveal_ignored: bool,
     /// When the link expires, such as 7d, 2027-11-20 or never [default: 30d]
     #[arg(long, value_name = "TIME", help_heading = "Restrictions")]
     expires: Option<String>,
@@ -118,7 +124,7 @@ impl ShareArgs {
         let path = match &self.command {
             ShareCommand::Add(CreateArgs { path, .. })
             | ShareCommand::Readers { path }
-            | ShareCommand::Show { path } => {
+            | ShareCommand::Show { path, .. } => {
                 match local_folder::find(context, &self.server, Path::new(path))? {
                     Some(path) => path,
                     None => PathArgument::parse(path)?,
@@ -146,6 +152,9 @@ impl ShareArgs {
                 if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
                     confirm_whole_project(&args.path)?;
                 }
+                if !args.upload && !args.reveal_ignored {
+                    unsent::confirm_unsynced(context, &server, target)?;
+                }
 
                 let mut created = args.create(&server, &shares_path, &target.path)?;
                 let note = server.make_link_absolute(&mut created);
@@ -154,9 +163,12 @@ impl ShareArgs {
                     format_created(&share.entry, path.named(), password, note)
                 })?;
             }
-            ShareCommand::Show { path: argument } => {
+            ShareCommand::Show {
+                path: argument,
+                reveal_ignored,
+            } => {
                 unsent::send_changes(context, &server, &argument, target)?;
-                show_own(context, server, &shares_path, path.named())?;
+                show_own(context, server, &shares_path, &path, reveal_ignored)?;
             }
             ShareCommand::Readers { .. } => {
                 readers::show(context, &server, target, path.named())?;
@@ -256,13 +268,15 @@ fn confirm_whole_project(project: &str) -> Result<()> {
     Err(Error::invalid(consequence).with_hint("name a file or folder in it, or pass `--yes`"))
 }
 
-/// Prints the user's newest link for viewing `path`. Asks for the password only if there is one.
+/// Prints the user's newest link for viewing a path. Asks for the password only if there is one.
 fn show_own(
     context: &CliContext,
     server: ApiServer,
     shares_path: &str,
-    named: NamedPath<'_>,
+    argument: &PathArgument,
+    reveal_ignored: bool,
 ) -> Result<()> {
+    let named = argument.named();
     let path = named.path;
     let find = |server: &ApiServer| {
         let mut shares: Vec<Share> =
@@ -285,6 +299,9 @@ fn show_own(
         })
     };
     find(&server)?;
+    if !reveal_ignored {
+        unsent::confirm_unsynced(context, &server, &argument.target)?;
+    }
 
     // The server reveals a link only to those who could create it.
     let server = server.with_password();

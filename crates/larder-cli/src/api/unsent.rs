@@ -1,27 +1,27 @@
 //! Sends this device's deletions and edits before a link is handed out, so that the link shows
-//! nothing that the user has removed. Also sends its moves before a file's readers are listed.
+//! nothing that the user has removed or ignores. Also sends its moves before a file's readers are listed.
 
 use super::api_server::ApiServer;
 use crate::context::CliContext;
 use crate::named_path::NamedPath;
+use crate::output::count;
 use crate::project_path::ProjectPath;
 use crate::sync_state::synced_pairs;
-use crate::{device_process, screen, target};
-use larder_core::percent::encoded;
-use larder_core::{DrivePath, Error, ErrorCode, Result, Timestamp, existing};
+use crate::{device_process, escape, prompt, screen, target};
+use larder_client::HttpOrigin;
+use larder_core::{DrivePath, Error, ErrorCode, Result};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client::{self, decode};
 use larder_daemon::control::protocol::ControlRequest;
 use larder_device::folders;
 use larder_device::folders::pair::SyncPair;
-use larder_device::unsent::{UnsentAt, find_in_pair, find_move_from_pair};
-use larder_rest_proto::{FileEntry, Project};
+use larder_device::unsent::{
+    MissingItems, UnsentAt, find_in_pair, find_move_from_folder, find_unsynced_in_pairs,
+};
+use larder_rest_proto::Project;
 use larder_sync::folder::MARKER_DIR;
 use larder_system::clock::tick;
 use larder_system::data_directory::is_device;
-use larder_system::time;
-use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,9 +44,8 @@ pub(super) fn send_changes(
     target: &ProjectPath,
 ) -> Result<()> {
     let mut pairs = synced_pairs(context);
-    let mut is_unsynced = false;
     for store in devices(context, server, argument)? {
-        is_unsynced |= send_from(&store, argument, target)? == UnsentAt::NewItem;
+        send_from(&store, argument, target)?;
         // The device reports a list that cannot be read.
         let kept = folders::stored(&store.data).unwrap_or_default();
         pairs.retain(|pair| kept.iter().all(|folder| folder.local != pair.local));
@@ -56,17 +55,10 @@ pub(super) fn send_changes(
     if let Some((login, project)) = keep_own_pairs(&mut pairs, server, &target.project)? {
         let path = DrivePath::from_text(&target.path)?;
         for pair in pairs {
-            match find_in_pair(&pair, login, &project, &path)? {
-                UnsentAt::Change(file) => {
-                    return Err(unsent_error(argument, file).with_hint(sync_hint(&pair)));
-                }
-                unsent => is_unsynced |= unsent == UnsentAt::NewItem,
+            if let UnsentAt::Change(file) = find_in_pair(&pair, login, &project, &path)? {
+                return Err(unsent_error(argument, file).with_hint(sync_hint(&pair)));
             }
         }
-    }
-
-    if is_unsynced {
-        check_same_file(server, argument, target)?;
     }
     Ok(())
 }
@@ -85,9 +77,12 @@ fn keep_own_pairs<'a>(
     if pairs.is_empty() {
         return Ok(None);
     }
+    Ok(Some((login.id(), project_id(server, project)?)))
+}
+
+fn project_id(server: &ApiServer, project: &str) -> Result<String> {
     let project = server.request("GET", &server.project_api_path(project)?, None)?;
-    let Project { id, .. } = decode(&project)?;
-    Ok(Some((login.id(), id)))
+    Ok(decode::<Project>(&project)?.id)
 }
 
 fn sync_hint(pair: &SyncPair) -> String {
@@ -98,32 +93,44 @@ fn sync_hint(pair: &SyncPair) -> String {
     )
 }
 
-/// Checks that the server has no other version of the local file `argument`, which is not synced.
-/// For example, the user has ignored a synced file, and then edited it.
-fn check_same_file(server: &ApiServer, argument: &str, target: &ProjectPath) -> Result<()> {
-    let Some(file) = fs::symlink_metadata(argument)
-        .ok()
-        .filter(Metadata::is_file)
-    else {
+/// Asks before a link to `target` shows the server's versions of items that this machine does not
+/// sync. For example, the user has ignored a synced file, and then edited or deleted it.
+///
+/// # Errors
+/// `Conflict` with the code `IgnoredWouldBeReadable` unless the user agrees; errors from the server.
+pub(super) fn confirm_unsynced(
+    context: &CliContext,
+    server: &ApiServer,
+    target: &ProjectPath,
+) -> Result<()> {
+    let mut pairs = synced_pairs(context);
+    let ids = keep_own_pairs(&mut pairs, server, &target.project)?;
+    let (Some(login), Some((login_id, project))) = (server.login(), ids) else {
         return Ok(());
     };
-    let names: Vec<String> = target.path.split_terminator('/').map(encoded).collect();
-    let project = server.project_api_path(&target.project)?;
-    let request = format!("{project}/files/{}?meta", names.join("/"));
-    let Some(entry) = existing(server.request("GET", &request, None))? else {
+    let origin = HttpOrigin::new(login.connection()?, &project);
+    let path = DrivePath::from_text(&target.path)?;
+    let found = find_unsynced_in_pairs(&pairs, &origin, login_id, (&project, &path))?;
+    let Some(first) = found.first() else {
         return Ok(());
     };
 
-    let entry: FileEntry = decode(&entry)?;
-    let modified_at = time::parse(&entry.modified_at, Timestamp(0))?;
-    if (entry.size, modified_at.secs()) == (file.len(), file.mtime()) {
+    let mut consequence = format!(
+        "{} is not synced, but the link would show the version that the server has",
+        first.display()
+    );
+    if found.len() > 1 {
+        consequence += &format!(", and {}", count(found.len() as u64 - 1, "more such item"));
+    }
+    if prompt::confirm(&format!(
+        "{}.\nContinue? [y/N] ",
+        escape::line(&consequence)
+    ))? {
         return Ok(());
     }
-    let error = Error::conflict(format!(
-        "{argument} is not synced, and a link would show the server's version, which differs"
-    ));
-    let hint = "if a .larderignore file or a rule excludes it, remove that pattern, and sync again";
-    Err(error.with_hint(hint).with_code(ErrorCode::Unsent))
+    let hint = "move the server's version elsewhere in the web app, or pass `--reveal-ignored`";
+    let error = Error::conflict(consequence).with_hint(hint);
+    Err(error.with_code(ErrorCode::IgnoredWouldBeReadable))
 }
 
 /// Sends the moves from other projects that concern `target`. Until then, the server cannot know
@@ -139,26 +146,32 @@ pub(super) fn send_moves(
 ) -> Result<()> {
     let argument = target.argument.to_string_lossy();
     let stores = devices(context, server, &argument)?;
-    let mut pairs = synced_pairs(context);
-    let ids = keep_own_pairs(&mut pairs, server, project)?;
+    let pairs = synced_pairs(context);
     let path = DrivePath::from_text(target.path)?;
 
     // Returns where a move comes from, and how to send it.
     let find_move = || -> Result<Option<(String, &str)>> {
+        let mut published: Vec<MissingItems> = Vec::new();
         for store in &stores {
+            let ask = |request| client::execute(store, request, &|_| {});
             let request = ControlRequest::FindUnsentMove {
                 project: project.to_owned(),
                 path: target.path.to_owned(),
             };
-            if let Some(source) = decode(&client::execute(store, request, &|_| {})?)? {
+            if let Some(source) = decode(&ask(request)?)? {
                 return Ok(Some((source, PUSH_HINT)));
             }
+            published.append(&mut decode(&ask(ControlRequest::FindMissingPublished)?)?);
         }
-        let Some((login, project)) = &ids else {
+
+        let has_folders = !pairs.is_empty() || !published.is_empty();
+        let Some(login) = server.login().filter(|_| has_folders) else {
             return Ok(None);
         };
-        let pair = find_move_from_pair(&pairs, login, (project, &path), target.argument)?;
-        Ok(pair.map(|pair| (pair.local.display().to_string(), FOLDER_HINT)))
+        let destination = (&*project_id(server, project)?, &path);
+        let folders = (&pairs[..], &published[..]);
+        let source = find_move_from_folder(folders, login.id(), destination, target.argument)?;
+        Ok(source.map(|folder| (folder.display().to_string(), FOLDER_HINT)))
     };
 
     let started = tick();
@@ -198,8 +211,8 @@ fn devices(context: &CliContext, server: &ApiServer, argument: &str) -> Result<V
     Ok(stores)
 }
 
-/// Sends a device's changes, and returns what it still has not sent.
-fn send_from(store: &StoreSettings, argument: &str, target: &ProjectPath) -> Result<UnsentAt> {
+/// Sends a device's changes.
+fn send_from(store: &StoreSettings, argument: &str, target: &ProjectPath) -> Result<()> {
     let find_unsent = || -> Result<UnsentAt> {
         let request = ControlRequest::FindUnsent {
             project: target.project.clone(),
@@ -208,7 +221,7 @@ fn send_from(store: &StoreSettings, argument: &str, target: &ProjectPath) -> Res
         decode(&client::execute(store, request, &|_| {})?)
     };
     if find_unsent()? == UnsentAt::Nothing {
-        return Ok(UnsentAt::Nothing);
+        return Ok(());
     }
 
     // A device delays the changes to a busy folder. If it cannot send them, the wait below fails.
@@ -220,7 +233,7 @@ fn send_from(store: &StoreSettings, argument: &str, target: &ProjectPath) -> Res
                 return Err(unsent_error(argument, file));
             }
             UnsentAt::Change(_) => screen::pause(),
-            unsent => return Ok(unsent),
+            _ => return Ok(()),
         }
     }
 }

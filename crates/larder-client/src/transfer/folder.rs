@@ -70,7 +70,7 @@ pub fn download(
     };
 
     let node = downloader.retry(RetryDeadline::new(options.wait_forever), || {
-        find(&**origin, &path)
+        origin.resolve(&path)
     })?;
     let mut to = options.destination.to_owned();
     if to.is_dir() {
@@ -113,16 +113,6 @@ fn start_peers(
         return Ok(None);
     }
     PeerSocket::start(origin, None, downloader.deps.jitter).map(Some)
-}
-
-/// Returns the node at `path`.
-fn find(origin: &dyn Origin, path: &DrivePath) -> Result<Node> {
-    let mut node = origin.project()?.root.node;
-    for name in path.names() {
-        let missing = || Error::not_found(format!("{path} does not exist"));
-        node = origin.lookup(node.id, name)?.ok_or_else(missing)?.node;
-    }
-    Ok(node)
 }
 
 /// A regular file of the folder.

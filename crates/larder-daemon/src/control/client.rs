@@ -419,8 +419,8 @@ fn round_trip(
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{
-        Attach, CountWrittenFiles, Emblems, FindUnsent, FindUnsentMove, IsSent, Metrics, Push,
-        Status, Why, WhyFetched,
+        Attach, CountWrittenFiles, Emblems, FindMissingPublished, FindUnsent, FindUnsentMove,
+        IsSent, Metrics, Push, Status, Why, WhyFetched,
     };
     matches!(
         request,
@@ -430,6 +430,7 @@ fn is_read_only(request: &ControlRequest) -> bool {
             | CountWrittenFiles { .. }
             | Status { .. }
             | Emblems { .. }
+            | FindMissingPublished
             | FindUnsent { .. }
             | FindUnsentMove { .. }
             | IsSent { .. }

@@ -168,6 +168,10 @@ impl RequestHandler {
                     None => Ok(None),
                 })
             }
+            ControlRequest::FindMissingPublished => encode(match opened.device() {
+                Some(device) => larder_device::unsent::find_missing_published(device),
+                None => Ok(Vec::new()),
+            }),
             ControlRequest::PutBack => encode(self.put_back(selected)),
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {

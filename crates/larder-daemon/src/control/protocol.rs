@@ -84,6 +84,8 @@ pub enum ControlRequest {
         /// The path in the destination, as the REST API spells it.
         path: String,
     },
+    /// List the items that have left the published folders, and are still in their projects.
+    FindMissingPublished,
     /// Restore the files whose move to another project has not been uploaded yet.
     PutBack,
     /// Send or discard the changes that are held because of a new login.

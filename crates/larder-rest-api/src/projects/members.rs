@@ -78,12 +78,12 @@ pub(crate) fn transfer(call: &ApiCall) -> HandlerResult {
 pub(super) fn describe(call: &ApiCall, member: &larder_services::MemberRecord) -> Member {
     let user = member.user.clone();
     // A damaged account must not hide the list of members.
-    let display_name = call
-        .services
-        .accounts()
+    let accounts = call.services.accounts();
+    let display_name = accounts
         .display_name(&user)
         .unwrap_or_else(|_| user.clone());
     Member {
+        disabled: accounts.is_disabled(&user).unwrap_or_default(),
         user,
         display_name,
         role: member.role,

@@ -419,6 +419,15 @@ impl Accounts {
         Ok(chosen.unwrap_or_else(|| user.to_owned()))
     }
 
+    /// Returns true if an admin has disabled the account of `user`.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn is_disabled(&self, user: &str) -> Result<bool> {
+        let account = self.records.account(user)?;
+        Ok(account.is_some_and(|stored| stored.record.state == AccountState::Disabled))
+    }
+
     /// Returns a name for the account of `user` that no other account has, even after `user` is
     /// removed and added again.
     ///

@@ -9,7 +9,8 @@
 //!   `collisions` keeps different folders with the same path apart. `selection` applies the
 //!   device's rules, and `ignore_files` tracks the ignore files.
 //! - `missing` and `returned` decide whether an item that reappears keeps its share links, and
-//!   `unsent` finds the changes that a new link would miss.
+//!   `unsent` finds the changes that a new link would miss, and `unsynced` the ignored items that it
+//!   would show.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics. `background` transfers large files between rounds.
 //!   `transfers` lists the planned copies and applies pauses, and `uplink` sends chunks.
@@ -65,6 +66,7 @@ mod transfers;
 mod trash;
 pub(crate) mod tree;
 mod unsent;
+mod unsynced;
 mod uplink;
 mod upload;
 mod upload_filter;
@@ -87,4 +89,5 @@ pub use scanner::{ScanIntervals, ScanSchedule, Wakeup};
 pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;
 pub use unsent::{MovedItems, UnsentAt, find_unsent};
+pub use unsynced::find_unsynced;
 pub use upload::{Upload, UploadDeps, UploadEvent};

@@ -11,11 +11,14 @@ use super::scanner::Presence;
 use larder_core::{Result, Timestamp};
 use larder_policy::folder_sync::path::below;
 use larder_policy::folder_sync::{ChangeToken, ItemId, LocalMark};
-use rustix::fs::CWD;
+use rustix::fs::{CWD, FileType};
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+/// How many items [`MovedItems::add_local`] reads below a folder, which may be in a mount.
+const MAX_LOCAL_ITEMS: usize = 1000;
 
 /// What a device has yet to send at or below a path. Later variants matter more.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,13 +77,13 @@ pub fn find_unsent(
 }
 
 /// Opens a synced folder, unless its disk is missing.
-fn open_root(journal: &Journal, local: &Path) -> Option<LocalRoot> {
+pub(super) fn open_root(journal: &Journal, local: &Path) -> Option<LocalRoot> {
     let unused_trash_name = String::new();
     let root = LocalRoot::open(local, unused_trash_name, journal.aliases().clone()).ok()?;
     check_marker(journal, &root).is_ok().then_some(root)
 }
 
-/// Local files that may have been moved out of a synced folder.
+/// Local files that may have been moved out of a synced or published folder.
 #[derive(Default)]
 pub struct MovedItems {
     ids: HashSet<ItemId>,
@@ -89,11 +92,32 @@ pub struct MovedItems {
 }
 
 impl MovedItems {
-    /// Adds the file at `path`, if there is one.
-    pub fn add_file(&mut self, path: &Path) {
-        if let Ok(stat) = EntryStat::read_at(CWD, path.as_os_str().as_bytes()) {
+    /// Adds the item at `path`, if there is one, and up to [`MAX_LOCAL_ITEMS`] items below it.
+    pub fn add_local(&mut self, path: &Path) {
+        let mut pending = VecDeque::from([path.to_owned()]);
+        let mut budget = MAX_LOCAL_ITEMS;
+        while let Some(path) = pending.pop_front() {
+            let Ok(stat) = EntryStat::read_at(CWD, path.as_os_str().as_bytes()) else {
+                continue;
+            };
             self.add(&stat.change_token);
+            if stat.kind == FileType::Directory && budget > 0 {
+                for entry in std::fs::read_dir(path)
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .take(budget)
+                {
+                    budget -= 1;
+                    pending.push_back(entry.path());
+                }
+            }
         }
+    }
+
+    /// Returns true if `token` belongs to one of the items.
+    pub fn contains(&self, token: &ChangeToken) -> bool {
+        self.ids.contains(&token.id) || self.contents.contains(&(token.size_bytes, token.mtime))
     }
 
     /// Adds the synced items at and below `path` in the folder whose journal is in `data_dir`.
@@ -137,9 +161,7 @@ impl MovedItems {
 
         Ok(journal.common_states().iter().any(|(path, base)| {
             let token = &base.local;
-            let is_listed = self.ids.contains(&token.id)
-                || self.contents.contains(&(token.size_bytes, token.mtime));
-            is_listed
+            self.contains(token)
                 && base.local_mark != Some(LocalMark::KeptOnServer)
                 && Presence::of(&root, path, token) == Presence::Gone
         }))

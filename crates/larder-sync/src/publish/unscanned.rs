@@ -8,8 +8,8 @@ use crate::folder::scanner::Presence;
 use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{Name, NodeId, Result};
-use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::{ChangeToken, TreePath};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -49,6 +49,32 @@ impl PublishedFiles {
             }
         }
         Ok(UnsentAt::Nothing)
+    }
+
+    /// Returns the tokens of up to `limit` published items that have left the local folder. A folder
+    /// whose disk is missing has none. May block on disk I/O.
+    ///
+    /// # Errors
+    /// Errors from the store.
+    pub fn missing_items(&self, limit: usize) -> Result<Vec<ChangeToken>> {
+        let state = &self.0;
+        let Some((tree, root)) = state.open_known_tree()? else {
+            return Ok(Vec::new());
+        };
+
+        let mut missing = Vec::new();
+        let mut pending = state.items_in(b"", root)?;
+        while let Some((path, item)) = pending.pop()
+            && missing.len() < limit
+        {
+            if tree.presence(&path, &item.change_token) == Presence::Gone {
+                missing.push(item.change_token);
+            }
+            if item.is_folder {
+                pending.extend(state.items_in(&path, item.node)?);
+            }
+        }
+        Ok(missing)
     }
 }
 

@@ -1,0 +1,1 @@
+import{Fn as e,Vn as t,wr as n}from"./index-B5fTaKIc.js";function r(){return n(()=>location.replace(`${e}/index.php/f/${encodeURIComponent(t().segments[1]??`0`)}`)),null}export{r as default};
