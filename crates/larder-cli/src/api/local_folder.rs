@@ -12,6 +12,7 @@ use larder_device::credentials::RegisteredServer;
 use larder_device::folders;
 use larder_device::origin_file::OriginFile;
 use larder_rest_proto::Project;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Returns the `PROJECT/PATH` that `argument` stands for, if it is in such a folder.
@@ -67,27 +68,31 @@ struct SentFolder {
 
 /// Returns where this machine sends `local`, which is absolute and has no symlinks.
 fn destination(context: &CliContext, local: &Path) -> Result<Option<ProjectPath>> {
-    let mut found = folders_above(context, local)?;
+    // A subfolder may be synced on its own, to the place where its parent would send it.
+    let mut found = BTreeSet::new();
+    for folder in folders_above(context, local)? {
+        let mut path = path_bytes(&folder.remote);
+        for name in local.iter().skip(folder.local.iter().count()) {
+            path.push(b'/');
+            path.extend(name.as_encoded_bytes());
+        }
+        let path = String::from_utf8(path)
+            .map_err(|_| Error::invalid(format!("{}: its name is not UTF-8", local.display())))?;
+        let path = path.trim_start_matches('/').to_owned();
+        found.insert((folder.server, folder.project, path));
+    }
+
     if found.len() > 1 {
         let message = format!("{} is sent to several places", local.display());
         return Err(Error::invalid(message).with_hint("give a project path such as photos/2026"));
     }
-    let Some(folder) = found.pop() else {
-        return Ok(None);
-    };
-
-    let mut path = path_bytes(&folder.remote);
-    for name in local.iter().skip(folder.local.iter().count()) {
-        path.push(b'/');
-        path.extend(name.as_encoded_bytes());
-    }
-    let path = String::from_utf8(path)
-        .map_err(|_| Error::invalid(format!("{}: its name is not UTF-8", local.display())))?;
-    Ok(Some(ProjectPath {
-        source: Some(ProjectSource::Server(folder.server)),
-        project: folder.project,
-        path: path.trim_start_matches('/').to_owned(),
-    }))
+    Ok(found
+        .pop_first()
+        .map(|(server, project, path)| ProjectPath {
+            source: Some(ProjectSource::Server(server)),
+            project,
+            path,
+        }))
 }
 
 /// Returns the synced and published folders that contain `local`.

@@ -1,5 +1,6 @@
 //! Sends this device's deletions and edits before a link is handed out, so that the link shows
-//! nothing that the user has removed or ignores. Also sends its moves before a file's readers are listed.
+//! nothing that the user has removed or ignores. Also sends its moves before a file's readers are
+//! listed.
 
 use super::api_server::ApiServer;
 use crate::context::CliContext;
