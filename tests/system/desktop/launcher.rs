@@ -11,6 +11,8 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     };
     desktop.put("letter.txt", b"dear");
     desktop.cause_conflict("letter.txt");
+    // Transfers of these two files would push the blocked programs out of the window.
+    desktop.sh("larder push --wait && cat $D/letter.txt");
     desktop.world.disconnect();
     desktop.sh(
         "head -c 4M /dev/urandom >$D/holiday.mkv; larder block add aardvark; larder umount Larder",
